@@ -7,7 +7,7 @@ const STEPS = 8
 const HANDSHAKE_ROUND_TRIPS = 3
 const LATE_PINGS = 2
 const ROUND_TRIP_S_MAX = 8
-export const KEPT_SILENCES = 12
+export const KEPT_SILENCES = 11
 const UPLOAD_BYTES_S_MIN = 2_000
 
 export const enum State {

@@ -1,4 +1,4 @@
-export declare const KEPT_SILENCES = 12;
+export declare const KEPT_SILENCES = 11;
 export declare const enum State {
     answering = 0,
     late = 1,

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources bd468e954bf5bdb7 */
+/* lanyinglog, Apache-2.0, sources e845f49e757d48fd */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
