@@ -160,16 +160,27 @@ def test_a_client_at_a_late_edge_tries_the_others_again(clock) -> None:
     assert run(clock, "publish often", *edges)["result"] < 16 + 20 + 5
 
 
-def test_a_client_leaves_a_late_edge_that_greets_sooner_than_the_others(clock) -> None:
-    class LateEdge(Node):
+@pytest.mark.parametrize("greeting_s", [0.1, 0.6])
+@pytest.mark.parametrize("near_edges", [1, 2])
+@pytest.mark.parametrize("fails_after_s", [0.5, 1_000], ids=["error", "silence"])
+def test_a_client_leaves_stalled_edges_that_greet_sooner_than_a_healthy_one(
+    clock, fails_after_s, near_edges, greeting_s
+) -> None:
+    class StalledEdge(Node):
         async def _work_on(self, message):
             if isinstance(message, Publish):
-                await clock.sleep(5)
+                self.publishes += 1
+                await clock.sleep(fails_after_s)
 
-    near = LateEdge(clock, is_edge=True)
-    distant = Node(clock, is_edge=True, greeting_s=0.05)
-    assert run(clock, "first", near.address, distant.address)["result"] == ["done", soon_after(2.2)]
-    assert len(near.dialled_at) == 1
+        def _answer(self, message):
+            if isinstance(message, Publish):
+                return Error("outcome_unknown", Outcome.UNKNOWN, "the leader was lost before it answered")
+            return super()._answer(message)
+
+    near = [StalledEdge(clock, is_edge=True) for _ in range(near_edges)]
+    distant = Node(clock, is_edge=True, greeting_s=greeting_s)
+    assert run(clock, "first", *(edge.address for edge in near), distant.address)["result"][0] == "done"
+    assert max(edge.publishes for edge in near) == 1
 
 
 def test_each_of_many_dead_connections_costs_one_wait(clock) -> None:

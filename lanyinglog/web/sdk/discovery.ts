@@ -57,6 +57,8 @@ export interface RouteKeeper {
 
 export class Servers {
   readonly _nodes: NodeTable
+  /** Whether the last connection to the leader went through an edge. */
+  _writesAtEdge = false
   readonly isWeb: boolean
   readonly _closesIdle: boolean
   /** The name of the log. */
@@ -197,7 +199,6 @@ export class Servers {
       _backoff: this.backoff(toLeader || this._logs._failFastAfter < Infinity),
       _pending: reachability._pending,
       _suspect: suspect?.address,
-      _suspectIsEdge: !!suspect?.welcome.edge,
       _onFailedRound: onFailedRound,
     })._run()
   }
@@ -207,6 +208,7 @@ export class Servers {
     const reachability = this._reachability(conn._toLeader)
     let wasSilent = false
     conn._usedSince = now()
+    if (conn._toLeader) this._writesAtEdge = !!conn.welcome.edge
     reachability._connections.add(conn)
     this._logs._reporter._refusal = undefined
     this._noteAnswer(conn)

@@ -39,6 +39,7 @@ export interface Dialer {
   readonly link: Link
   readonly tokens: { readonly canRenew: boolean; drop(): void }
   readonly _nodes: NodeTable
+  readonly _writesAtEdge: boolean
   _connect(conn: NodeConnection): Promise<void>
   _askStatus(conn: NodeConnection): Promise<Fields>
 }
@@ -52,7 +53,6 @@ export interface SearchOptions {
   _pending: Set<NodeConnection>
   /** The address of the connection that a spare is sought for. */
   _suspect: string | undefined
-  _suspectIsEdge: boolean
   /** Gets the number of rounds in a row in which every node that answered has refused the token or the certificate. */
   _onFailedRound: (refusals: number, refusal?: NodeFailure) => void
 }
@@ -150,8 +150,8 @@ export class Search {
     if (favourite && options._pending.has(favourite) && hasHeadStart(favourite)) return false
     if (options._pending.size >= CONNECTING_MAX) return false
     if (IS_MINI || !options._toLeader || isWeb(address)) return !pending.length
-    // An edge greets even if its own link to the leader is stalled, so the other edges get a head start.
-    if (options._suspectIsEdge && address === options._suspect && pending.some(hasHeadStart)) return false
+    // An edge greets even if its own link to the leader is stalled, so the nearest would win every race.
+    if (this._servers._writesAtEdge) return !pending.length
     if (address === leader) return true
     if (leader !== options._suspect && pending.some((conn) => conn.address === leader)) return false
     return pending.length < CANDIDATES_MAX

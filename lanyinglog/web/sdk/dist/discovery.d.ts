@@ -46,6 +46,8 @@ export declare class Servers {
     /** Absent for `main`. */
     readonly route?: LogInfo | undefined;
     readonly _nodes: NodeTable;
+    /** Whether the last connection to the leader went through an edge. */
+    _writesAtEdge: boolean;
     readonly isWeb: boolean;
     readonly _closesIdle: boolean;
     /** The name of the log. */

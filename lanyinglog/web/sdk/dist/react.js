@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e845f49e757d48fd */
+/* lanyinglog, Apache-2.0, sources 091348a515ac40c8 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -23,6 +23,7 @@ export interface Dialer {
         drop(): void;
     };
     readonly _nodes: NodeTable;
+    readonly _writesAtEdge: boolean;
     _connect(conn: NodeConnection): Promise<void>;
     _askStatus(conn: NodeConnection): Promise<Fields>;
 }
@@ -35,7 +36,6 @@ export interface SearchOptions {
     _pending: Set<NodeConnection>;
     /** The address of the connection that a spare is sought for. */
     _suspect: string | undefined;
-    _suspectIsEdge: boolean;
     /** Gets the number of rounds in a row in which every node that answered has refused the token or the certificate. */
     _onFailedRound: (refusals: number, refusal?: NodeFailure) => void;
 }
