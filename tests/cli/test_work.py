@@ -212,10 +212,17 @@ def in_pairs(job):
 """
 
 
-@pytest.mark.parametrize("function", ["plain", "awaiting"])
-def test_each_job_starts_with_the_workers_context_in_the_same_slot(cluster, client, tmp_path, function):
+def test_by_default_an_async_job_has_the_context_that_the_previous_one_has_set_up(cluster, client, tmp_path):
     (tmp_path / "hosted.py").write_text(HOSTED)
-    with working(cluster, tmp_path, function, function, f"hosted:{function}") as process:
+    with working(cluster, tmp_path, "inheriting", "inheriting", "hosted:awaiting"):
+        found = [client.request("inheriting", tenant).json()[0] for tenant in ("anna", "ben")]
+    assert found == ["nobody", "anna"]
+
+
+@pytest.mark.parametrize(("function", "flags"), [("plain", []), ("awaiting", ["--isolate-context"])])
+def test_each_job_starts_with_the_workers_context_in_the_same_slot(cluster, client, tmp_path, function, flags):
+    (tmp_path / "hosted.py").write_text(HOSTED)
+    with working(cluster, tmp_path, function, function, f"hosted:{function}", *flags) as process:
         first, second = [client.request(function, tenant).json() for tenant in ("anna", "ben")]
         [worker] = client.ask("group_info", group=function)["workers"]
     assert second == ["nobody", "ben", first[2]]

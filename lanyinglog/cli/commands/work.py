@@ -46,6 +46,11 @@ LEAVE_S_MAX = 5.0
 @click.argument("words", nargs=-1, required=True, metavar="[FILTER]... MODULE:FUNCTION")
 @option("--concurrency", type=Count(1, CONCURRENCY_MAX), default=1, help="Jobs that run at the same time.  [1]")
 @click.option("--credit", type=Count(1, HELD_MAX), help="The most jobs that it holds, including prefetched ones.")
+@click.option(
+    "--isolate-context",
+    is_flag=True,
+    help="Start each async job with the worker's context variables, and not with those of the previous job.",
+)
 @retry_options
 @option("--mode", type=click.Choice([mode.value for mode in Mode]), help="Delivery mode of a new group.  [shared]")
 @option(
@@ -67,6 +72,7 @@ def work(
     words: tuple[str, ...],
     concurrency: int,
     credit: int | None,
+    isolate_context: bool,
     ack_timeout: float | None,
     max_deliver: int | None,
     backoff: str | None,
@@ -126,7 +132,7 @@ def work(
                 with anyio.CancelScope() as handling:
                     shutdown.jobs, shutdown.scope = jobs, handling
                     handle = partial(call_and_reply, call, client, allow)
-                    await jobs.run(handle, concurrency=concurrency, isolate_context=True)
+                    await jobs.run(handle, concurrency=concurrency, isolate_context=isolate_context)
                 return not handling.cancelled_caught
         return True  # it had not joined yet
 
