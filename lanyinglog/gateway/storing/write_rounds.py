@@ -97,7 +97,7 @@ class _Submission:
 
 @dataclass(slots=True)
 class _WriteRound:
-    """Writes to the log of ``pool``, with one ``timeout``."""
+    """Writes to the log of ``servers``, with one ``timeout``."""
 
     servers: Servers
     timeout: float
