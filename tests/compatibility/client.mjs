@@ -32,5 +32,6 @@ if (client.rooms) {
   note("Presence", client.presence("js")).close()
   await client.batch((batch) => note("Batch", batch).put("js", "key", "6"))
 }
+if (client.state) note("ClientState", client.state)
 client.close()
 console.log(JSON.stringify(found))

@@ -28,6 +28,8 @@ def javascript(package: Path = PACKAGE) -> Facts:
         "lanyinglog/mini": sdk / entries["./mini"]["default"],
         "lanyinglog-mini.js": package / "web/lanyinglog-mini.js",
     }
+    if "./stores" in entries:
+        builds["lanyinglog/stores"] = sdk / entries["./stores"]["default"]
     return shape("javascript package exports", entries) | _printed(
         "node", "exports.mjs", json.dumps(builds, default=str)
     )

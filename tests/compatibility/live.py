@@ -112,7 +112,7 @@ def tour() -> Facts:
         facts |= asyncio.run(_async_objects(leader.client)) | _blocking_objects(leader.client)
         facts |= wire.frames(leader.client, leader.peer, public_key())
         if program.has_flag("node", "--web-listen"):
-            facts |= _routes(leader.web) | _javascript(leader)
+            facts |= _routes(leader.web) | javascript(leader.web, "client.mjs", leader.client)
         facts |= metrics(leader.metrics) | _commands(leader.client, name)
         first_line = json.loads(Path(f"{name}.log").read_text().partition("\n")[0])
     return facts | {f"event field {key}": "" for key in first_line.keys() & {"event", "level", "timestamp"}}
@@ -226,12 +226,15 @@ def _routes(web: str) -> Facts:
     return facts
 
 
-def _javascript(node: Node) -> Facts:
+def javascript(web: str, script: str, *arguments: str) -> Facts:
+    """The names that ``script`` finds in the client which is served at ``web``."""
     if shutil.which("node") is None:
         return {}
-    library = Path("lanyinglog.mjs").absolute()
-    library.write_text(request(node.web, "GET", "/lanyinglog.js")[1])
-    command = ["node", str(Path(__file__).with_name("client.mjs")), library.as_uri(), node.client]
+    # The push code imports the client by this name, which Node.js would otherwise take for CommonJS.
+    Path("package.json").write_text('{"type": "module"}')
+    library = Path("lanyinglog.js").absolute()
+    library.write_text(request(web, "GET", "/lanyinglog.js")[1])
+    command = ["node", str(Path(__file__).with_name(script)), library.as_uri(), *arguments]
     found = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=60).stdout)
     # The build shortens private names to one or two characters.
     names = [(owner, name) for owner, names in found.items() for name in names if len(name) > 2 or name == "id"]

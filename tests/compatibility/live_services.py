@@ -13,12 +13,14 @@ from compatibility import (
     live,
     live_applications,
     live_campaigns,
+    live_fates,
     live_increments,
     live_operations,
     live_sums,
     program,
     stored_applications,
     stored_campaigns,
+    stored_fates,
     stored_increments,
     stored_operations,
     stored_services,
@@ -129,8 +131,10 @@ _RIGHTS = ("--admin", "--push", "--publish", ">", "--subscribe", ">", "--table-r
 _TIMING = re.compile(
     r"`(provider|webhook) (list|info cli)` out\[\]\.\w+[.\[]|/webhooks/web body\.\w+[.\[]"
     r"|push_problem label kind \w+ of|feed_reconnects_total label"
+    r"|`dlq (redrive|drop) fates [^`]*` out\[\]\.workers\["
 )
-"""These depend on when a pusher last reported, and on whether the edge began before the first election."""
+"""These depend on when a pusher last reported, on whether the edge began before the first election, and on whether
+a group still lists a worker that has left."""
 
 
 def tour() -> Facts:
@@ -172,6 +176,9 @@ def tour() -> Facts:
             facts |= live_increments.tour(node, web, token)
         if live_sums.IN_RELEASE:
             facts |= _routes(web, token, ids, live_sums.REQUESTS) | live_sums.tour(node)
+        if stored_fates.IN_RELEASE:
+            facts |= live_fates.tour(node, web, token)
+            facts |= _routes(web, token, ids, live_fates.REQUESTS)
     return {name: value for name, value in facts.items() if not _TIMING.search(name)}
 
 

@@ -19,6 +19,7 @@ from compatibility import (
     program,
     stored_applications,
     stored_campaigns,
+    stored_fates,
     stored_increments,
     stored_operations,
     stored_services,
@@ -124,6 +125,8 @@ def write() -> dict[str, bytes]:
                 if stored_increments.IN_RELEASE:
                     stored_increments.write(server)
                     notes["own_names"] = publish_own_names(server, program.CLUSTER)
+                if stored_fates.IN_RELEASE:
+                    notes["traced"] = stored_fates.write(server, client)
                 if stored_operations.IN_RELEASE:
                     notes["audit"] = stored_operations.audit_trails(client)
                 found = contents(client, last_seq=math.inf)  # first, because entries stay in the wal only briefly

@@ -41,6 +41,8 @@ _NOT_PUBLIC = re.compile(
             ),
             r"python \w+\.USAGE",
             r"python lanyinglog\.access\.tokens\.read",
+            # These collect their values only to refuse a second one.
+            r"command lanyinglog dlq \w+ --(reason|pattern|topic|key|since|until) may be repeated",
             # These only raise an error that shows the right usage.
             r"python sync\.\w+\.__(aenter|aexit|aiter|await)__",
             r"python (BatchBuilder|Client|Jobs|Publisher|Subscription|Transaction)\.__(enter|exit|iter|await)__",

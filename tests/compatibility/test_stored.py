@@ -20,7 +20,7 @@ from queue import Queue
 from typing import Any, NamedTuple
 
 import pytest
-from compatibility import stored, stored_applications, stored_operations, stored_services, wire
+from compatibility import stored, stored_applications, stored_fates, stored_operations, stored_services, wire
 from compatibility.facts import RELEASES
 from compatibility.mqtt_wire import Received, mqtt_connected
 from compatibility.program import CLUSTER, PORT_OFFSET
@@ -156,6 +156,8 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
         check_tokens(opened.server, opened.cluster, written_at=int(opened.notes["written_at"]))
     if seqs := opened.notes.get("own_names"):
         assert stored.publish_own_names(opened.server, opened.cluster) == seqs and len(set(seqs)) == 2
+    if "traced" in opened.notes:
+        check_dead_letter(client.log("main"), **opened.notes["traced"])
     if "services" in opened.notes:
         check_services(opened, tmp_path / "pusher")
 
@@ -196,6 +198,17 @@ def check_group(client: Any) -> None:
     assert found == {b"failed": 2, b"untouched": 1, b"rejected": 1, b"new": 1}
     info = client.ask("group_info", group="billing")
     assert (info["acked"], info["failed"], info["letters"]) == (6, 0, 0)
+
+
+def check_dead_letter(client: Any, *, seq: int, timestamp: int) -> None:
+    """The fate of the message has the stored trace, and its redriven job has the original's time."""
+    (status,) = until(lambda: client.fate(seq).groups, lambda groups: groups[0].why != "searching")
+    assert (status.why, status.reason, status.trace) == ("dead_letter", wire.REASON, wire.TRACE)
+    client.ask("letters_redrive", group=stored_fates.GROUP)
+    with client.work(stored_fates.GROUP) as jobs:
+        job = jobs.next_job(timeout=60)
+        job.ack()
+    assert (job.original_seq, job.original_timestamp) == (seq, timestamp)
 
 
 def check_delayed(client: Any) -> None:

@@ -18,6 +18,9 @@ WORK, SETTLE, TRANSACT, DELAY, FETCH, FINISH, ASK = 10, 11, 12, 13, 14, 15, 22
 ROWS_GET, ROWS_SCAN, READ_ENTRIES = 24, 25, 44
 PUBLISH_PART, TRANSACT_FETCHED, WANT, HISTORY, COUNT, WATCH_PRESENCE = 31, 32, 33, 35, 36, 42
 PUSH, ERROR, HAND, ENTRIES_END = 68, 73, 76, 102
+REASON, TRACE = "order 4711 lacks vat", "billing.py:7 in charge"
+"""What `fail_then_reject` reports."""
+_FAIL, _REJECT = 4, 5
 _MSGPACK_BODIES = (70, 71, 80, 81, 83, 86)
 _CREDIT = {"credit_messages": 100, "credit_bytes": 1 << 20}
 _QUESTIONS: Mapping[int, Mapping[str, Any]] = {
@@ -263,3 +266,17 @@ def delay_as(token: str, node: str, topic: bytes) -> None:
     with connected(node, {}, token=token) as (connection, _):
         reply = connection.ask(DELAY, {"id": 1, "due": None, "delay": 30 * 86_400 * 10**9}, _batch(topic))
         assert reply.kind != ERROR, reply
+
+
+def fail_then_reject(connection: Connection, group: str) -> None:
+    """Fails the only message of the topic ``group``, and rejects its retry. The caller waits for the dead letter."""
+    worker = {"group": group, "member": "ef" * 16, "era": None, "host": "recorder", "process": 1, "wants": True}
+    work = {**worker, **_CREDIT, "options": {"filters": [group]}, "start": {"first": True}}
+    connection.ask(WORK, work, request=10, case=" with host")
+    for attempt, outcome in enumerate((_FAIL, _REJECT), 1):
+        connection.send(WANT, {"at_once": attempt, "in_all": attempt, "window": 1, "slots": 1}, request=10)
+        delivery = connection.receive(f"frame {WANT} for attempt {attempt}", 10, kind=HAND)
+        (seq,) = struct.unpack_from("<Q", delivery.body)
+        acks = struct.pack("<BQIQ", outcome, seq, 1, 0)  # one message, and no delay
+        header = {"number": attempt, "reason": REASON, "trace": TRACE, "crc": google_crc32c.value(acks)}
+        connection.send(SETTLE, header, acks, request=10)
