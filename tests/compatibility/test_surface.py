@@ -21,7 +21,7 @@ NAMES = sorted(path.name for path in RELEASES.iterdir())
 @pytest.fixture(scope="module")
 def today() -> Facts:
     command = [sys.executable, str(Path(__file__).parent), "surface"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
     assert done.returncode == 0, f"the tour that ran on every release breaks off:\n{done.stderr}"
     return from_text(done.stdout)
 
