@@ -7,6 +7,7 @@ const until = (time) => new Promise((resolve) => setTimeout(resolve, 1000 * (tim
 /** How `call` has ended, and when. */
 const ending = (call) => call.then(() => ["done", now()], ({ code }) => [code, now()]) // prettier-ignore
 
+if (name.endsWith("in order")) Math.random = () => 0.5 // the shuffle then leaves the servers as they are given
 const states = []
 const onState = ({ name, cause }) => states.push(cause ? `${name} ${cause.kind}` : name)
 const client = await connect(servers, { onState, ...JSON.parse(options) })
@@ -15,6 +16,20 @@ const get = () => ending(client.table("t").get("k"))
 
 const cases = {
   first: publish,
+  "first in order": publish,
+  "hurried in order": async () => {
+    const first = await publish({ timeout: 0.5 })
+    await until(3)
+    return [first, await publish({ timeout: 0.5 })]
+  },
+  "many clients": () => {
+    const publishFromNewClient = async () => {
+      const another = await connect(servers)
+      await another.publish("t", "x")
+      another.close()
+    }
+    return Promise.all(Array.from({ length: 40 }, publishFromNewClient))
+  },
   publish: async () => {
     await publish()
     await until(5)

@@ -179,8 +179,21 @@ def test_a_client_leaves_stalled_edges_that_greet_sooner_than_a_healthy_one(
 
     near = [StalledEdge(clock, is_edge=True) for _ in range(near_edges)]
     distant = Node(clock, is_edge=True, greeting_s=greeting_s)
-    assert run(clock, "first", *(edge.address for edge in near), distant.address)["result"][0] == "done"
+    assert run(clock, "first in order", *(edge.address for edge in near), distant.address)["result"][0] == "done"
     assert max(edge.publishes for edge in near) == 1
+
+
+def test_new_clients_spread_over_edges_at_different_distances(clock) -> None:
+    near, distant = Node(clock, is_edge=True), Node(clock, is_edge=True, greeting_s=0.2)
+    run(clock, "many clients", near.address, distant.address)
+    assert near.publishes + distant.publishes == 40
+    assert min(near.publishes, distant.publishes) > 0
+
+
+def test_a_frozen_edge_fails_only_one_call_with_a_short_timeout(clock) -> None:
+    frozen, healthy = Node(clock, is_edge=True, frozen=(0, math.inf)), Node(clock, is_edge=True)
+    endings = run(clock, "hurried in order", frozen.address, healthy.address)["result"]
+    assert [code for code, _ in endings] == ["not_sent", "done"]
 
 
 def test_each_of_many_dead_connections_costs_one_wait(clock) -> None:

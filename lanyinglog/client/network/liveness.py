@@ -31,7 +31,7 @@ LATE_PINGS = 2
 """So many late answers in a row show a long round trip. One alone may be a pause of the node."""
 ROUND_TRIP_S_MAX = 8.0
 KEPT_SILENCES = 11
-"""By default a connection is gone 14.4 s after a request, so a call with a timeout of 15 s can still succeed."""
+"""By default a connection is gone 14.4 s after a request, so that one such wait fits into a timeout of 15 s."""
 UPLOAD_BYTES_S_MIN = 2_000
 """What a link of 20 kbit/s carries, which is the slowest that clients support."""
 

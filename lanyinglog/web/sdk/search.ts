@@ -4,6 +4,9 @@
  * It tries each address once in a round, and pauses between rounds. Attempts begin one after another, except that an
  * unknown leader is sought at several nodes at once over TCP. Followers then stay connected and are polled, so that the
  * winner of an election needs no further handshake. An attempt that is overdue lets the next one begin, and goes on.
+ *
+ * Edges never race, because the nearest would get all clients, and would keep them while its link to the leader is
+ * stalled. A client that knows that it has edges dials them one after another, and any other takes them in that order.
  */
 import { type Backoff, nextTurn, resumedAt } from "./backoff.js"
 import type { Fields } from "./codec.js"
@@ -65,7 +68,8 @@ export class Search {
   private _isPausing = false
   private _refusals = 0
   private _timeouts = 0
-  private _found: NodeConnection | null = null
+  /** The attempts that have succeeded. */
+  private readonly _usable = new Set<NodeConnection>()
   private _wake = () => {}
   /** An attempt that holds up the others only for `HEAD_START_S` and a handshake. */
   private _favourite: NodeConnection | undefined
@@ -88,16 +92,17 @@ export class Search {
       while (this._options._wanted()) {
         if (servers.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
         if (servers.removal) throw servers.removal
-        if (this._found?.isOpen) {
-          this._forget(this._found)
-          return this._found
+        const found = [...this._usable].find((conn) => conn.isOpen && !this._awaitsEarlierEdge(conn))
+        if (found) {
+          this._forget(found)
+          return found
         }
         for (const conn of this._attempts) this._checkOverdue(conn)
         this._advance()
         await this._waitForChange()
       }
       for (const conn of this._pending) {
-        if (suspect || conn === this._found || !conn._hasDialed) continue
+        if (suspect || this._usable.has(conn) || !conn._hasDialed) continue
         conn.close("timed out", "timeout")
         this._record(conn._failure)
       }
@@ -120,6 +125,11 @@ export class Search {
 
   private get _pending(): NodeConnection[] {
     return [...this._attempts].filter((conn) => this._options._pending.has(conn))
+  }
+
+  private _awaitsEarlierEdge(conn: NodeConnection): boolean {
+    const inOrder = this._pending.filter((other) => other !== this._favourite)
+    return !!conn.welcome.edge && inOrder.indexOf(conn) > 0
   }
 
   private async _waitForChange(): Promise<void> {
@@ -150,7 +160,6 @@ export class Search {
     if (favourite && options._pending.has(favourite) && hasHeadStart(favourite)) return false
     if (options._pending.size >= CONNECTING_MAX) return false
     if (IS_MINI || !options._toLeader || isWeb(address)) return !pending.length
-    // An edge greets even if its own link to the leader is stalled, so the nearest would win every race.
     if (this._servers._writesAtEdge) return !pending.length
     if (address === leader) return true
     if (leader !== options._suspect && pending.some((conn) => conn.address === leader)) return false
@@ -211,7 +220,7 @@ export class Search {
     try {
       await this._servers._connect(conn)
       await this._checkRole(conn)
-      if (!this._found?.isOpen) this._found = conn
+      this._usable.add(conn)
       this._wake()
       await conn.ended
     } catch (error) {
@@ -244,6 +253,7 @@ export class Search {
   }
   private _forget(conn: NodeConnection): void {
     this._attempts.delete(conn)
+    this._usable.delete(conn)
     this._options._pending.delete(conn)
   }
   private _abandon(conn: NodeConnection): void {

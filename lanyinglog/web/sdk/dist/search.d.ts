@@ -4,6 +4,9 @@
  * It tries each address once in a round, and pauses between rounds. Attempts begin one after another, except that an
  * unknown leader is sought at several nodes at once over TCP. Followers then stay connected and are polled, so that the
  * winner of an election needs no further handshake. An attempt that is overdue lets the next one begin, and goes on.
+ *
+ * Edges never race, because the nearest would get all clients, and would keep them while its link to the leader is
+ * stalled. A client that knows that it has edges dials them one after another, and any other takes them in that order.
  */
 import { type Backoff } from "./backoff.js";
 import type { Fields } from "./codec.js";
@@ -49,7 +52,8 @@ export declare class Search {
     private _isPausing;
     private _refusals;
     private _timeouts;
-    private _found;
+    /** The attempts that have succeeded. */
+    private readonly _usable;
     private _wake;
     /** An attempt that holds up the others only for `HEAD_START_S` and a handshake. */
     private _favourite;
@@ -59,6 +63,7 @@ export declare class Search {
     /** Gives up the handshakes and the calls of the token function that began without a network. */
     private _startOver;
     private get _pending();
+    private _awaitsEarlierEdge;
     private _waitForChange;
     /** Begins the attempts that are due, or ends the round. */
     private _advance;

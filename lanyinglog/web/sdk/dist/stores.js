@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 091348a515ac40c8 */
+/* lanyinglog, Apache-2.0, sources 025c6f6876d066e6 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
