@@ -153,10 +153,19 @@ def _decode_pydantic_dataclass(kind: Any, with_pydantic: _Decode, payload: bytes
     with suppress(ValueError, TypeError):
         value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
         document = json.loads(payload)
-        has_all_fields = document.keys() == value.__dataclass_fields__.keys()
-        if has_all_fields and _written(value) == document:
+        has_all_fields = document.keys() >= value.__dataclass_fields__.keys()
+        if has_all_fields and _is_part_of(_written(value), document):
             return value
     return with_pydantic(payload)
+
+
+def _is_part_of(written: object, document: object) -> bool:
+    """Whether they are equal, except for keys that a newer producer has added to ``document``."""
+    if isinstance(written, dict) and isinstance(document, dict):
+        return all(key in document and _is_part_of(value, document[key]) for key, value in written.items())
+    if isinstance(written, list) and isinstance(document, list):
+        return len(written) == len(document) and all(map(_is_part_of, written, document))
+    return written == document
 
 
 def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:

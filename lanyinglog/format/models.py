@@ -58,8 +58,8 @@ def _dump_pydantic(is_published: bool, model: Any) -> Any:
     dump = model.__pydantic_serializer__.to_python
     dumped = dump(model, mode="json", by_alias=True, round_trip=True)
     if is_published and MASK in msgspec.json.encode(dumped):
-        with suppress(TypeError, ValueError):  # a set of models can be dumped only as JSON
-            if not _has_secret(dump(model)):
+        with suppress(Exception):  # a set of models, or the model's own serializer, may work only for JSON
+            if not _has_secret(dump(model, round_trip=True)):
                 return dumped
         _warn_of_mask(kind)
     return dumped

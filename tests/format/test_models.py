@@ -370,3 +370,32 @@ def test_a_masked_secret_gives_one_warning(caplog, kind, given, stored, warnings
     for _ in range(3):
         assert encode_payload(login, None)[0] == b'{"password":%s}' % stored
     assert caplog.text.count("a secret in Login") == warnings
+
+
+def test_asterisks_in_a_text_evaluate_no_computed_field(caplog):
+    class Payment(BaseModel):
+        card: str
+
+        @pydantic.computed_field
+        def share(self) -> float:
+            raise ZeroDivisionError
+
+    assert encode_payload(Payment(card="************4242"), None)[0] == b'{"card":"************4242"}'
+    assert not caplog.text
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        b'[{"cents":100,"orders":[{"size":"large","price":"1"}]}]',
+        b'[{"cents":100,"orders":[{"size":"large","price":"1"}],"added":1}]',
+        b'[{"cents":100,"orders":[{"size":"large","price":"1","added":1}]}]',
+    ],
+)
+def test_a_key_that_a_producer_has_added_changes_no_other_field(payload):
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)]
+        orders: list[Order] = Field(default_factory=list)
+
+    assert message_of(payload).json(list[Bill])[0].cents == 100
