@@ -15,6 +15,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple
 
 from lanyinglog.format.models import MASK, to_builtins
@@ -66,6 +67,14 @@ class AliasMap:
         if renamed == document:
             return payload
         return json.dumps(renamed).encode()
+
+    def alias_keys(self) -> set[str]:
+        """The keys under which any field is read or written, other than its name."""
+        keys: set[str] = set()
+        for field in chain.from_iterable(self.fields.values()):
+            read = {str(path[0]) for path in field.read}
+            keys |= {field.written, *read} - {field.name}
+        return keys
 
     def _collect(self, part: object, config: _Schema) -> None:
         if isinstance(part, list | tuple):

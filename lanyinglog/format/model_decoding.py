@@ -86,15 +86,20 @@ def _delegate_to(decode: _Decode) -> _Delegate:
     return _Delegate("Delegate", (), {"decode": staticmethod(decode)})
 
 
+def _dataclass_delegate(kind: Any, with_pydantic: _Decode) -> _Delegate:
+    schema = sys.modules["pydantic"].TypeAdapter(kind).core_schema
+    return _delegate_to(partial(_decode_pydantic_dataclass, kind, AliasMap(schema).alias_keys(), with_pydantic))
+
+
 def _with_delegates(kind: Any) -> Any:
     if is_pydantic(kind) and is_dataclass(kind) and _needs_pydantic(kind):
-        return _delegate_to(partial(_decode_pydantic_dataclass, kind, _decoder_of(kind)))
+        return _dataclass_delegate(kind, _decoder_of(kind))
     origin = get_origin(kind)
     if origin in (None, Literal):
         return kind
     if is_pydantic(origin) and is_dataclass(origin) and _needs_pydantic(origin):
         with suppress(sys.modules["pydantic"].PydanticUserError):  # an argument that only msgspec reads
-            return _delegate_to(partial(_decode_pydantic_dataclass, kind, _adapter_decoder(kind)))
+            return _dataclass_delegate(kind, _adapter_decoder(kind))
     has_fields = is_dataclass(origin) or hasattr(origin, "__struct_fields__")
     if has_fields and not is_pydantic(origin):  # msgspec has written the pydantic dataclasses in it
         return kind
@@ -116,10 +121,15 @@ def _with_delegates(kind: Any) -> Any:
 
 def _needs_pydantic(kind: Any) -> bool:
     """Whether it has what msgspec reads otherwise: `Field`, an alias, bytes, a serializer or a time limit."""
-    if any(type(field.default).__name__ == "FieldInfo" for field in kind.__dataclass_fields__.values()):
+    if any(_is_field_info(field.default) for field in kind.__dataclass_fields__.values()):
         return True
     schema = repr(kind.__pydantic_core_schema__)
     return any(word in schema for word in ("_alias'", "'bytes'", "'serialization'", "'ser_json_", "'tz_", "'now_op'"))
+
+
+def _is_field_info(value: object) -> bool:
+    """msgspec takes the result of pydantic's `Field` for the default itself."""
+    return type(value).__name__ == "FieldInfo"
 
 
 def _decode_part(kind: Any, parsed: object) -> Any:
@@ -148,23 +158,27 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
         raise
 
 
-def _decode_pydantic_dataclass(kind: Any, with_pydantic: _Decode, payload: bytes) -> Any:
+def _decode_pydantic_dataclass(kind: Any, aliases: set[str], with_pydantic: _Decode, payload: bytes) -> Any:
     """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
     with suppress(ValueError, TypeError):
         value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
-        document = json.loads(payload)
-        has_all_fields = document.keys() >= value.__dataclass_fields__.keys()
-        if has_all_fields and _is_part_of(_written(value), document):
+        lacks_default = any(_is_field_info(getattr(value, field.name, None)) for field in fields(value))
+        if not lacks_default and _agree(_written(value), json.loads(payload), aliases):
             return value
     return with_pydantic(payload)
 
 
-def _is_part_of(written: object, document: object) -> bool:
-    """Whether they are equal, except for keys that a newer producer has added to ``document``."""
+def _agree(written: object, document: object, aliases: set[str]) -> bool:
+    """Whether they are equal, except for fields that only the reader's or the producer's version of a class has."""
     if isinstance(written, dict) and isinstance(document, dict):
-        return all(key in document and _is_part_of(value, document[key]) for key, value in written.items())
-    if isinstance(written, list) and isinstance(document, list):
-        return len(written) == len(document) and all(map(_is_part_of, written, document))
+        unread_keys = document.keys() - written.keys()
+        if not unread_keys.isdisjoint(aliases):
+            return False
+        if unread_keys and written.keys() - document.keys():  # msgspec may have read the keys of a dict otherwise
+            return False
+        return all(_agree(written[key], document[key], aliases) for key in written.keys() & document.keys())
+    if isinstance(written, list) and isinstance(document, list) and len(written) == len(document):
+        return all(_agree(ours, theirs, aliases) for ours, theirs in zip(written, document, strict=True))
     return written == document
 
 

@@ -387,15 +387,25 @@ def test_asterisks_in_a_text_evaluate_no_computed_field(caplog):
 @pytest.mark.parametrize(
     "payload",
     [
-        b'[{"cents":100,"orders":[{"size":"large","price":"1"}]}]',
-        b'[{"cents":100,"orders":[{"size":"large","price":"1"}],"added":1}]',
+        b'[{"cents":100,"orders":[],"tip":0}]',
+        b'[{"cents":100,"orders":[]}]',
+        b'[{"cents":100,"orders":[],"tip":0,"added":1}]',
         b'[{"cents":100,"orders":[{"size":"large","price":"1","added":1}]}]',
     ],
 )
-def test_a_key_that_a_producer_has_added_changes_no_other_field(payload):
+def test_a_field_that_only_the_producer_or_the_reader_has_changes_no_other_field(payload):
     @pydantic.dataclasses.dataclass
     class Bill:
         cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)]
         orders: list[Order] = Field(default_factory=list)
+        tip: int = 0
 
     assert message_of(payload).json(list[Bill])[0].cents == 100
+
+
+def test_an_alias_does_not_count_as_a_field_that_only_the_producer_has():
+    @pydantic.dataclasses.dataclass
+    class Parcel:
+        zip_code: Annotated[str | None, Field(validation_alias="zipCode")] = None
+
+    assert message_of(b'[{"zipCode":"1"}]').json(list[Parcel])[0].zip_code == "1"

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 025c6f6876d066e6 */
+/* lanyinglog, Apache-2.0, sources 4d6e1265d6614185 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -6,7 +6,8 @@
  * winner of an election needs no further handshake. An attempt that is overdue lets the next one begin, and goes on.
  *
  * Edges never race, because the nearest would get all clients, and would keep them while its link to the leader is
- * stalled. A client that knows that it has edges dials them one after another, and any other takes them in that order.
+ * stalled. A client that has used an edge dials them one after another. Any other prefers the one that it dialled
+ * first.
  */
 import { type Backoff } from "./backoff.js";
 import type { Fields } from "./codec.js";
