@@ -160,6 +160,13 @@ def _failed() -> Scenario:
     return scene
 
 
+def _transacting() -> Scenario:
+    scene = _read()
+    scene.take()
+    scene.dispatcher.acknowledgements.lend(scene.worker, [1, 2, 3])
+    return scene
+
+
 def _done() -> Scenario:
     scene = Scenario()
     scene.read()
@@ -186,6 +193,7 @@ def _done() -> Scenario:
         (_gaps, "too_many_gaps", "message 1 is unacknowledged"),
         (Scenario, "reading", "is at message 1 of 3"),
         (_read, "working", "3 messages are about to be delivered"),
+        (_transacting, "working", "delivered to workers"),
         (_failed, "retry", "1 messages have failed"),
         (_done, "nothing_new", "every message is acknowledged"),
     ],
