@@ -28,7 +28,7 @@ FIRST_LANES[workloads.PUSH] = 10_000  # below the lanes that have topics of thei
 FIRST_LANES[workloads.ROOMS] = ROOM_LANES.start
 CONSUMER_PROCESSES = ("consumers-0", "consumers-1")
 """The processes of the group workers. Each pauses now and then, while the other continues."""
-STOP_S = 40.0
+START_S = STOP_S = 40.0
 
 
 class ClientPool:
@@ -121,6 +121,17 @@ class ClientPool:
             operations.update(one.get("operations", {}))
         messages = sum(one.get("messages", 0) for one in self.counters)
         return operations, messages, sum(one.get("read", 0) for one in self.counters)
+
+    def wait_started(self) -> None:
+        """Returns when each process has reported its progress, or one has failed."""
+
+        def look() -> Pending | None:
+            if self.problems or all(self.counters):
+                return None
+            return Pending("the workloads have not started")
+
+        if stall := liveness.wait(look, START_S):
+            self.problems.append(stall.description)
 
     def set_members(self, names: list[str]) -> None:
         """Tells the workloads which members they may ask, if that has changed."""

@@ -207,6 +207,7 @@ class Run:
         undo.callback(nemesis.stopped.set)
         clients = self._state.clients = ClientPool(settings, cluster, self._edges, epoch_ns=epoch_ns)
         undo.callback(clients.close)
+        clients.wait_started()  # on slow cores, the first faults would otherwise meet an idle cluster
         self._run_faults(nemesis, clients)
         self._show_progress("healing")
         self._heal(nemesis)
