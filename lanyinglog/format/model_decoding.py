@@ -169,7 +169,7 @@ def _decode_pydantic_dataclass(kind: Any, aliases: set[str], with_pydantic: _Dec
 
 
 def _agree(written: object, document: object, aliases: set[str]) -> bool:
-    """Whether they are equal, except for fields that only the reader's or the producer's version of a class has."""
+    """Whether they are equal, except that one side of each object may have gained fields."""
     if isinstance(written, dict) and isinstance(document, dict):
         unread_keys = document.keys() - written.keys()
         if not unread_keys.isdisjoint(aliases):
