@@ -14,7 +14,7 @@ from itertools import count
 from benchmarks.processes import BenchmarkError
 
 TICK_S = 0.002
-WAIT_S_MAX = 120.0
+WAIT_S_MAX = 400.0
 _READ_BYTES = 1 << 16
 
 
