@@ -405,7 +405,7 @@ def test_a_field_that_only_the_producer_or_the_reader_has_changes_no_other_field
 
 def test_an_alias_does_not_count_as_a_field_that_only_the_producer_has():
     @pydantic.dataclasses.dataclass
-    class Parcel:
+    class Customer:
         zip_code: Annotated[str | None, Field(validation_alias="zipCode")] = None
 
-    assert message_of(b'[{"zipCode":"1"}]').json(list[Parcel])[0].zip_code == "1"
+    assert message_of(b'[{"zipCode":"1"}]').json(list[Customer])[0].zip_code == "1"
