@@ -147,6 +147,20 @@ def test_a_client_leaves_an_edge_that_greets_but_stays_stalled(clock) -> None:
     assert run(clock, "first", *edges)["result"][0] == "done"
 
 
+@pytest.mark.parametrize("stalled_edges", [4, 8])
+def test_a_client_tries_every_edge_before_it_waits_at_a_stalled_one(clock, stalled_edges) -> None:
+    class StalledEdge(Node):
+        async def _work_on(self, message):
+            if isinstance(message, Publish):
+                await clock.sleep(1_000)
+
+    stalled = [StalledEdge(clock, is_edge=True).address for _ in range(stalled_edges)]
+    healthy = Node(clock, is_edge=True).address
+    outcome, ended_at = run(clock, "first in order", *stalled, healthy)["result"]
+    assert outcome == "done"
+    assert ended_at < 1 + 1.6 * stalled_edges, "each costs one silence, and the publisher's backoff"
+
+
 def test_a_client_at_a_late_edge_tries_the_others_again(clock) -> None:
     used = []
 

@@ -58,6 +58,16 @@ export class NodeTable {
     return shuffled.sort((one, other) => usableAt(one) - usableAt(other))
   }
 
+  /** Whether a given address besides `suspect` has not failed, or was silent only long ago. */
+  _hasUntried(suspect: string | undefined): boolean {
+    return this._given.some((address) => {
+      const { _failure: failure, _avoidedUntil: avoidedUntil } = this._records.get(address)!
+      if (address === suspect) return false
+      if (!failure) return true
+      return failure.kind === "silent" && avoidedUntil! < now()
+    })
+  }
+
   _learn(addresses: Value[]): void {
     for (const address of addresses as string[]) {
       if (!/:\d+$/.test(address) || this._records.has(address)) continue

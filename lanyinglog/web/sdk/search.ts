@@ -84,7 +84,8 @@ export class Search {
   async _run(): Promise<NodeConnection | null> {
     const servers = this._servers
     const { _toLeader: toLeader, _suspect: suspect } = this._options
-    if (toLeader && suspect && servers.link._isReplacingOften) {
+    const hasUntriedEdge = servers._writesAtEdge && servers._nodes._hasUntried(suspect)
+    if (toLeader && suspect && servers.link._isReplacingOften && !hasUntriedEdge) {
       void this._attempt(suspect) // if it still greets, it is only late, and another edge would be as late
       this._favourite = this._tried[0]
     }

@@ -22,6 +22,8 @@ export declare class NodeTable {
      * subscriptions would otherwise use up the leader's connection limit.
      */
     private _forReaders;
+    /** Whether a given address besides `suspect` has not failed, or was silent only long ago. */
+    _hasUntried(suspect: string | undefined): boolean;
     _learn(addresses: Value[]): void;
     /** Learns the members from a status that came over TCP. */
     _noteStatus(status: Fields): void;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 4d6e1265d6614185 */
+/* lanyinglog, Apache-2.0, sources 3e34464814405fd9 */
 
 "use strict";
 var __defProp = Object.defineProperty;
