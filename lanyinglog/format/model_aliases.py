@@ -15,11 +15,12 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import chain
 from typing import Any, NamedTuple
 
 from lanyinglog.format.models import MASK, to_builtins
 
+AliasKeys = dict[frozenset[str], set[str]]
+"""Maps the keys that a class writes to those under which its fields are read or written, other than their names."""
 _Schema = dict[str, Any]
 _Path = tuple[str | int, ...]
 _ABSENT = object()
@@ -68,13 +69,14 @@ class AliasMap:
             return payload
         return json.dumps(renamed).encode()
 
-    def alias_keys(self) -> set[str]:
-        """The keys under which any field is read or written, other than its name."""
-        keys: set[str] = set()
-        for field in chain.from_iterable(self.fields.values()):
-            read = {str(path[0]) for path in field.read}
-            keys |= {field.written, *read} - {field.name}
-        return keys
+    def alias_keys(self) -> AliasKeys:
+        by_class: AliasKeys = {}
+        for fields in self.fields.values():
+            keys = by_class.setdefault(frozenset(field.written for field in fields), set())
+            for field in fields:
+                read = {str(path[0]) for path in field.read}
+                keys |= {field.written, *read} - {field.name}
+        return by_class
 
     def _collect(self, part: object, config: _Schema) -> None:
         if isinstance(part, list | tuple):

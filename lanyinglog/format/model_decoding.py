@@ -18,7 +18,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgspec
 
-from lanyinglog.format.model_aliases import AliasMap
+from lanyinglog.format.model_aliases import AliasKeys, AliasMap
 from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
 
 _Decode = Callable[[bytes], Any]
@@ -158,28 +158,54 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
         raise
 
 
-def _decode_pydantic_dataclass(kind: Any, aliases: set[str], with_pydantic: _Decode, payload: bytes) -> Any:
+def _decode_pydantic_dataclass(kind: Any, aliases: AliasKeys, with_pydantic: _Decode, payload: bytes) -> Any:
     """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
     with suppress(ValueError, TypeError):
         value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
-        lacks_default = any(_is_field_info(getattr(value, field.name, None)) for field in fields(value))
-        if not lacks_default and _agree(_written(value), json.loads(payload), aliases):
+        _fill_defaults(value)
+        if _agree(_written(value), json.loads(payload), aliases):
             return value
     return with_pydantic(payload)
 
 
-def _agree(written: object, document: object, aliases: set[str]) -> bool:
-    """Whether they are equal, except that one side of each object may have gained fields."""
+def _fill_defaults(value: object) -> None:
+    """Replaces each `Field` that msgspec has left in ``value`` with its default. Raises `ValueError` if it has none."""
+    if isinstance(value, dict):
+        _fill_defaults(list(value.values()))
+    elif isinstance(value, list | tuple):
+        for item in value:
+            _fill_defaults(item)
+    elif is_dataclass(value):
+        for field in fields(value):
+            content: Any = getattr(value, field.name, None)
+            if not _is_field_info(content):
+                _fill_defaults(content)
+            elif content.is_required():
+                raise ValueError(f"{field.name} is missing")
+            else:
+                object.__setattr__(value, field.name, content.get_default(call_default_factory=True))
+
+
+def _agree(written: object, document: object, aliases: AliasKeys) -> bool:
+    """Whether they are equal, except for fields that only one side of an object has."""
     if isinstance(written, dict) and isinstance(document, dict):
-        unread_keys = document.keys() - written.keys()
-        if not unread_keys.isdisjoint(aliases):
-            return False
-        if unread_keys and written.keys() - document.keys():  # msgspec may have read the keys of a dict otherwise
+        if _may_have_lost_keys(frozenset(written), frozenset(document), aliases):
             return False
         return all(_agree(written[key], document[key], aliases) for key in written.keys() & document.keys())
     if isinstance(written, list) and isinstance(document, list) and len(written) == len(document):
         return all(_agree(ours, theirs, aliases) for ours, theirs in zip(written, document, strict=True))
     return written == document
+
+
+def _may_have_lost_keys(written: frozenset[str], given: frozenset[str], aliases: AliasKeys) -> bool:
+    unread = given - written
+    if not unread:
+        return False
+    if written in aliases:
+        return not unread.isdisjoint(aliases[written])
+    if written - given:  # msgspec may have read the keys of a dict otherwise
+        return True
+    return any(unread & keys for keys in aliases.values())  # a serializer has left fields out, so the class is unknown
 
 
 def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:

@@ -389,18 +389,31 @@ def test_asterisks_in_a_text_evaluate_no_computed_field(caplog):
     [
         b'[{"cents":100,"orders":[],"tip":0}]',
         b'[{"cents":100,"orders":[]}]',
+        b'[{"cents":100}]',
+        b'[{"cents":100,"orders":[],"removed":1}]',
+        b'[{"cents":100,"orders":[],"guestId":1}]',
+        b'[{"cents":100,"orders":[],"guest":{}}]',
         b'[{"cents":100,"orders":[],"tip":0,"added":1}]',
         b'[{"cents":100,"orders":[{"size":"large","price":"1","added":1}]}]',
     ],
 )
 def test_a_field_that_only_the_producer_or_the_reader_has_changes_no_other_field(payload):
     @pydantic.dataclasses.dataclass
+    class Guest:
+        number: Annotated[int, Field(alias="guestId")] = 0
+        allergies: list[str] = Field(default_factory=list)
+
+    @pydantic.dataclasses.dataclass
     class Bill:
         cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)]
         orders: list[Order] = Field(default_factory=list)
         tip: int = 0
+        guest: Guest | None = None
 
-    assert message_of(payload).json(list[Bill])[0].cents == 100
+    [bill] = message_of(payload).json(list[Bill])
+    assert bill.cents == 100
+    assert isinstance(bill.orders, list)
+    assert bill.guest in (None, Guest())
 
 
 def test_an_alias_does_not_count_as_a_field_that_only_the_producer_has():
