@@ -42,6 +42,7 @@ class _OpenedWith(NamedTuple):
 
 _active: list[_Redirection] = []
 _shared: list[Sequence[Address]] = []
+_temporary: set[Address] = set()
 _running_test: object | None = None
 _calling_test: ContextVar[object | None] = ContextVar("calling_test", default=None)
 """The test that makes this call. A task or thread that has begun earlier does not inherit it."""
@@ -80,6 +81,28 @@ def sharing(target: Sequence[Address]) -> Iterator[None]:
 
 def is_shared(addresses: Collection[Address]) -> bool:
     return any(set(addresses) == set(target) for target in _shared)
+
+
+@contextmanager
+def running_temporary(addresses: Collection[Address]) -> Iterator[None]:
+    """Until the block ends, ``addresses`` are those of a temporary cluster, which tests need not keep away from."""
+    _temporary.update(addresses)
+    try:
+        yield
+    finally:
+        _temporary.difference_update(addresses)
+
+
+def is_temporary(address: Address) -> bool:
+    return address in _temporary
+
+
+def keeps_its_cluster(tasks: TaskGroup) -> bool:
+    """Whether the client with these ``tasks`` names a running temporary cluster. What it has opened stays there."""
+    opened = _clients.get(tasks)
+    if opened is None or opened.is_redirected:
+        return False
+    return opened.addresses <= _temporary
 
 
 def is_called_by_test() -> bool:
@@ -154,7 +177,7 @@ def redirecting(
 ) -> Iterator[None]:
     """Until the block ends, a client that names an address which this ``applies_to`` opens with ``target``.
 
-    Such clients that are open already are blocked, and so are the ``replaced`` ones, whatever they name.
+    Such clients that are open already are blocked, and so are the ``replaced`` ones, whichever real cluster they name.
     """
     _active.append(_Redirection(target, applies_to, replaced))
     try:
@@ -176,6 +199,8 @@ def _update_blocked() -> None:
 
 def _why_blocked(tasks: TaskGroup, opened: _OpenedWith) -> str | None:
     if _is_active_target(opened.addresses):  # tests may share a cluster
+        return None
+    if keeps_its_cluster(tasks):
         return None
     if is_shared(opened.addresses) and not _active:
         return None

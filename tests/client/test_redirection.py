@@ -9,8 +9,9 @@ from support.client.scenarios import connect, go
 
 import lanyinglog.sync
 from lanyinglog import NotSent
+from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.redirection import running_test
+from lanyinglog.client.redirection import running_temporary, running_test
 from lanyinglog.client.reopening import redirected
 
 
@@ -150,6 +151,21 @@ def test_a_redirected_clients_subscription_is_blocked_whatever_its_servers(clust
         with redirected(temporary.servers[0], lambda address: False), pytest.raises(NotSent, match="before the test"):
             next(messages)
         assert next(messages).text == "real"
+
+
+def test_what_is_open_on_a_suites_second_cluster_stays_there_while_that_runs(temporary, in_a_test):
+    with loopback() as second, connect_blocking(second) as client:
+        push = client.push
+        second_loop = client._loop
+        with client.publisher() as publisher, client.subscribe("t") as messages:
+            with running_temporary(parse_servers(second.servers)), in_a_test():
+                publisher.send("t", "stays").wait()
+                assert next(messages).text == "stays"
+                assert push._loop is second_loop
+            with in_a_test():
+                publisher.send("t", "moves").wait()
+                assert push._loop is client._loop
+        assert (second.log.last_seq, temporary.log.last_seq) == (1, 1)
 
 
 def test_a_client_that_a_test_has_made_and_closed_stays_closed(cluster, in_a_test):

@@ -10,8 +10,9 @@ from pathlib import Path
 from lanyinglog import sync
 from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE
 from lanyinglog.cli.local.directory import open_cluster
-from lanyinglog.cli.local.temporary import START_S_MAX, TemporaryCluster, is_temporary
+from lanyinglog.cli.local.temporary import START_S_MAX, TemporaryCluster
 from lanyinglog.client.arguments import parse_servers
+from lanyinglog.client.redirection import is_temporary
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import CLIENT_LISTEN, Address

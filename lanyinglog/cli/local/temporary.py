@@ -26,8 +26,8 @@ from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.client import connect
 from lanyinglog.client.consumer.handler_errors import describe
 from lanyinglog.client.handlers import Handler, calling
+from lanyinglog.client.redirection import running_temporary
 from lanyinglog.errors import Unavailable
-from lanyinglog.net.address import Address
 from lanyinglog.platforms import require_posix
 
 START_S_MAX = 60.0
@@ -36,7 +36,6 @@ END_S_MAX = 10.0
 LOG_LINES = 20
 _LOGS_RESERVED = 4
 """The ports of this many logs are reserved too. Further logs take ports that are free when they are created."""
-_running: set[TemporaryCluster] = set()
 
 
 class TemporaryCluster:
@@ -141,11 +140,6 @@ def _applied_indexes(client: sync.Client) -> list[int]:
     return [node["applied"] for node in client.status() if node.get("applied") is not None]
 
 
-def is_temporary(address: Address) -> bool:
-    """Whether ``address`` is a client address of one of this process's temporary clusters."""
-    return any(address in parse_servers(cluster.servers) for cluster in list(_running))
-
-
 def _end(process: subprocess.Popen[Any]) -> None:
     with process:
         for number in (signal.SIGTERM, signal.SIGKILL):
@@ -164,8 +158,7 @@ def temporary_cluster(*, nodes: int = 1, pusher: bool = False) -> Iterator[Tempo
         port = reserve_cluster_ports(stack, nodes=nodes, logs=_LOGS_RESERVED)
         created = create_cluster(directory, nodes=nodes, port=port)
         cluster = TemporaryCluster(created, stack, programs)
-        _running.add(cluster)
-        stack.callback(_running.remove, cluster)
+        stack.enter_context(running_temporary(parse_servers(cluster.servers)))
         cluster.start()
         if pusher:
             with processes.tie(stack) as tied:
