@@ -188,6 +188,19 @@ async def test_a_client_leaves_an_edge_that_greets_but_stays_stalled(all_stall_s
         assert stalled[-1] not in [stream.port for stream in nodes.open_streams]
 
 
+async def test_a_client_tries_a_distant_edge_before_it_returns_to_a_stalled_one(nodes, autojump_clock):
+    async def greet_later_from_afar(stream, message):
+        if isinstance(message, Hello) and stream.port == 3:
+            await trio.sleep(0.03)
+        return await reply_to(stream, message)
+
+    serve_as_edges(nodes, lambda port: 1_000 * (port != 3))
+    reply_to, nodes.reply_to = nodes.reply_to, greet_later_from_afar
+    async with lanyinglog.connect(nodes.addresses) as client:
+        await client.publish("t", "x", timeout=2.6)
+        assert [stream.port for stream in nodes.open_streams] == [3]
+
+
 @pytest.mark.parametrize(("while_all_are_late", "afterwards"), [(1, 1), (4, 7)])
 async def test_a_client_at_a_late_edge_tries_the_others_again(while_all_are_late, afterwards, nodes, autojump_clock):
     late = {1, 2, 3}

@@ -142,10 +142,13 @@ class Servers(NodeDialler):
     def _spares_head_start(self, suspect: NodeConnection | None) -> HeadStart:
         if suspect is None:
             return HeadStart()
+        untried = self.nodes.without_recent_failure(anyio.current_time()) - {suspect.address}
+        if suspect.welcome.edge and untried:  # an edge greets even if its own link to the leader is stalled
+            return HeadStart(tuple(untried), self.timing.head_start_s)
         if self.link.is_replacing_often:  # if its server still greets, that is only late, like those before it
             handshake_s = HANDSHAKE_ROUND_TRIPS * suspect.greeting_s
             return HeadStart((suspect.address,), self.timing.head_start_s + handshake_s)
-        if suspect.welcome.edge:  # an edge greets even if its own link to the leader is stalled
+        if suspect.welcome.edge:
             others = tuple(address for address in self.nodes.addresses if address != suspect.address)
             return HeadStart(others, self.timing.head_start_s)
         return HeadStart()

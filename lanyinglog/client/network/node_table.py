@@ -193,6 +193,16 @@ class NodeTable:
         failures = [record.failure for record in self._records.values()]
         return [failure for failure in failures if failure is not None and failure.kind in kinds]
 
+    def without_recent_failure(self, now: float) -> set[Address]:
+        """The given servers that are not failing, and have not been silent for `AVOIDED_S`."""
+        found = set()
+        for address in self.given:
+            record = self._record(address)
+            is_failing = record.failure is not None and record.failure.kind is not FailureKind.SILENT
+            if not is_failing and now - record.silent_at >= AVOIDED_S:
+                found.add(address)
+        return found
+
     def record(self, address: Address, failure: NodeFailure, now: float) -> None:
         record = self._record(address)
         self._latest = record.failure = failure
