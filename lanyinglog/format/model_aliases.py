@@ -38,6 +38,7 @@ class _AliasedField(NamedTuple):
     read: list[_Path]
     schema: _Schema
     validation_changes_default: bool
+    is_excluded: bool
 
 
 class _Renamed(NamedTuple):
@@ -72,7 +73,8 @@ class AliasMap:
     def alias_keys(self) -> AliasKeys:
         by_class: AliasKeys = {}
         for fields in self.fields.values():
-            keys = by_class.setdefault(frozenset(field.written for field in fields), set())
+            written = frozenset(field.written for field in fields if not field.is_excluded)
+            keys = by_class.setdefault(written, set())
             for field in fields:
                 read = {str(path[0]) for path in field.read}
                 keys |= {field.written, *read} - {field.name}
@@ -113,7 +115,8 @@ def _fields_of(schema: _Schema, config: _Schema) -> Iterator[_AliasedField]:
         if not read or config.get("validate_by_name") or config.get("populate_by_name"):
             read.append((name,))
         written = field.get("serialization_alias") or name
-        yield _AliasedField(name, written, read, field["schema"], _may_change_default(field["schema"]))
+        is_excluded = field.get("serialization_exclude", False)
+        yield _AliasedField(name, written, read, field["schema"], _may_change_default(field["schema"]), is_excluded)
 
 
 def _may_change_default(schema: _Schema) -> bool:

@@ -162,26 +162,32 @@ def _decode_pydantic_dataclass(kind: Any, aliases: AliasKeys, with_pydantic: _De
     """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
     with suppress(ValueError, TypeError):
         value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
-        _fill_defaults(value)
+        _fill_defaults(value, visited=set())
         if _agree(_written(value), json.loads(payload), aliases):
             return value
     return with_pydantic(payload)
 
 
-def _fill_defaults(value: object) -> None:
-    """Replaces each `Field` that msgspec has left in ``value`` with its default. Raises `ValueError` if it has none."""
+def _fill_defaults(value: object, visited: set[int]) -> None:
+    """Replaces each `Field` that msgspec has left in ``value`` with its default, or raises `ValueError`."""
+    if id(value) in visited:  # `__post_init__` may give a child a reference to its parent
+        return
+    visited.add(id(value))
     if isinstance(value, dict):
-        _fill_defaults(list(value.values()))
+        for item in value.values():
+            _fill_defaults(item, visited)
     elif isinstance(value, list | tuple):
         for item in value:
-            _fill_defaults(item)
+            _fill_defaults(item, visited)
     elif is_dataclass(value):
         for field in fields(value):
             content: Any = getattr(value, field.name, None)
             if not _is_field_info(content):
-                _fill_defaults(content)
+                _fill_defaults(content, visited)
             elif content.is_required():
                 raise ValueError(f"{field.name} is missing")
+            elif hasattr(value, "__post_init__"):
+                raise ValueError(f"__post_init__ has run without the default of {field.name}")
             else:
                 object.__setattr__(value, field.name, content.get_default(call_default_factory=True))
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, time
 from decimal import Decimal
-from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 
 import msgspec
 import pydantic
@@ -409,11 +409,33 @@ def test_a_field_that_only_the_producer_or_the_reader_has_changes_no_other_field
         orders: list[Order] = Field(default_factory=list)
         tip: int = 0
         guest: Guest | None = None
+        note: str = Field("", exclude=True)
 
     [bill] = message_of(payload).json(list[Bill])
     assert bill.cents == 100
     assert isinstance(bill.orders, list)
     assert bill.guest in (None, Guest())
+
+
+@pytest.mark.parametrize(("payload", "count"), [(b'[{"lines":[{}]}]', 1), (b"[{}]", 0)])
+def test_post_init_sees_defaults_and_may_link_a_child_to_its_parent(payload, count):
+    @pydantic.dataclasses.dataclass
+    class Line:
+        bill: Any = Field(None, exclude=True)
+
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        lines: list[Line] = Field(default_factory=list)
+        tags: list[str] = Field(default_factory=list)
+
+        def __post_init__(self):
+            self.has_tags = bool(self.tags)
+            for line in self.lines:
+                line.bill = self
+
+    [bill] = message_of(payload).json(list[Bill])
+    assert [line.bill is bill for line in bill.lines] == [True] * count
+    assert not bill.has_tags
 
 
 def test_an_alias_does_not_count_as_a_field_that_only_the_producer_has():
