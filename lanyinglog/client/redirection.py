@@ -102,6 +102,8 @@ def keeps_its_cluster(tasks: TaskGroup) -> bool:
     opened = _clients.get(tasks)
     if opened is None or opened.is_redirected:
         return False
+    if is_shared(opened.addresses):  # an application may have got that address from an earlier test's variable
+        return False
     return opened.addresses <= _temporary
 
 

@@ -11,7 +11,7 @@ import lanyinglog.sync
 from lanyinglog import NotSent
 from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.redirection import running_temporary, running_test
+from lanyinglog.client.redirection import running_temporary, running_test, sharing
 from lanyinglog.client.reopening import redirected
 
 
@@ -166,6 +166,14 @@ def test_what_is_open_on_a_suites_second_cluster_stays_there_while_that_runs(tem
                 publisher.send("t", "moves").wait()
                 assert push._loop is client._loop
         assert (second.log.last_seq, temporary.log.last_seq) == (1, 1)
+
+
+def test_a_publisher_leaves_a_shared_cluster_for_a_test_that_has_its_own(temporary, in_a_test):
+    with loopback() as shared, connect_blocking(shared) as client, client.publisher() as publisher:
+        addresses = parse_servers(shared.servers)
+        with running_temporary(addresses), sharing(addresses), in_a_test():
+            publisher.send("t", "x").wait()
+        assert (shared.log.last_seq, temporary.log.last_seq) == (0, 1)
 
 
 def test_a_client_that_a_test_has_made_and_closed_stays_closed(cluster, in_a_test):
