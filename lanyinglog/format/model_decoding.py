@@ -160,7 +160,7 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
 
 def _decode_pydantic_dataclass(kind: Any, aliases: AliasKeys, with_pydantic: _Decode, payload: bytes) -> Any:
     """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
-    with suppress(ValueError, TypeError):
+    with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
         value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
         _fill_defaults(value, visited=set())
         if _agree(_written(value), json.loads(payload), aliases):
@@ -182,14 +182,18 @@ def _fill_defaults(value: object, visited: set[int]) -> None:
     elif is_dataclass(value):
         for field in fields(value):
             content: Any = getattr(value, field.name, None)
-            if not _is_field_info(content):
-                _fill_defaults(content, visited)
-            elif content.is_required():
-                raise ValueError(f"{field.name} is missing")
-            elif hasattr(value, "__post_init__"):
-                raise ValueError(f"__post_init__ has run without the default of {field.name}")
+            if _is_field_info(content):
+                object.__setattr__(value, field.name, _default_of(content, value))
             else:
-                object.__setattr__(value, field.name, content.get_default(call_default_factory=True))
+                _fill_defaults(content, visited)
+
+
+def _default_of(field_info: Any, owner: Any) -> object:
+    if field_info.is_required():
+        raise ValueError("a required field is missing")
+    if getattr(field_info, "default_factory_takes_validated_data", False):
+        return field_info.default_factory({field.name: getattr(owner, field.name, None) for field in fields(owner)})
+    return field_info.get_default(call_default_factory=True)
 
 
 def _agree(written: object, document: object, aliases: AliasKeys) -> bool:

@@ -417,25 +417,36 @@ def test_a_field_that_only_the_producer_or_the_reader_has_changes_no_other_field
     assert bill.guest in (None, Guest())
 
 
-@pytest.mark.parametrize(("payload", "count"), [(b'[{"lines":[{}]}]', 1), (b"[{}]", 0)])
-def test_post_init_sees_defaults_and_may_link_a_child_to_its_parent(payload, count):
+def test_post_init_may_link_a_child_to_its_parent():
     @pydantic.dataclasses.dataclass
     class Line:
         bill: Any = Field(None, exclude=True)
 
     @pydantic.dataclasses.dataclass
     class Bill:
-        lines: list[Line] = Field(default_factory=list)
+        cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)]
+        lines: list[Line]
         tags: list[str] = Field(default_factory=list)
+        tip: int = Field(default_factory=lambda bill: bill["cents"] // 10)
 
         def __post_init__(self):
-            self.has_tags = bool(self.tags)
             for line in self.lines:
                 line.bill = self
 
-    [bill] = message_of(payload).json(list[Bill])
-    assert [line.bill is bill for line in bill.lines] == [True] * count
-    assert not bill.has_tags
+    [bill] = message_of(b'[{"cents":100,"lines":[{}]}]').json(list[Bill])
+    assert bill.lines[0].bill is bill
+    assert (bill.cents, bill.tags, bill.tip) == (100, [], 10)
+
+
+def test_post_init_may_use_the_default_of_a_missing_field():
+    @pydantic.dataclasses.dataclass
+    class Menu:
+        dishes: list[str] = Field(default_factory=list)
+
+        def __post_init__(self):
+            self.dishes.sort()
+
+    assert message_of(b"[{}]").json(list[Menu]) == [Menu()]
 
 
 def test_an_alias_does_not_count_as_a_field_that_only_the_producer_has():
