@@ -22,6 +22,8 @@ from lanyinglog.format.model_aliases import AliasKeys, AliasMap
 from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
 
 _Decode = Callable[[bytes], Any]
+_MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_")
+"""Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
 
 
 def decode_model(payload: bytes, kind: Any) -> Any:
@@ -88,7 +90,10 @@ def _delegate_to(decode: _Decode) -> _Delegate:
 
 def _dataclass_delegate(kind: Any, with_pydantic: _Decode) -> _Delegate:
     schema = sys.modules["pydantic"].TypeAdapter(kind).core_schema
-    return _delegate_to(partial(_decode_pydantic_dataclass, kind, AliasMap(schema).alias_keys(), with_pydantic))
+    aliases = None
+    if any(word in repr(schema) for word in _MISREAD_BY_MSGSPEC):
+        aliases = AliasMap(schema).alias_keys()
+    return _delegate_to(partial(_decode_pydantic_dataclass, kind, aliases, with_pydantic))
 
 
 def _with_delegates(kind: Any) -> Any:
@@ -124,7 +129,7 @@ def _needs_pydantic(kind: Any) -> bool:
     if any(_is_field_info(field.default) for field in kind.__dataclass_fields__.values()):
         return True
     schema = repr(kind.__pydantic_core_schema__)
-    return any(word in schema for word in ("_alias'", "'bytes'", "'serialization'", "'ser_json_", "'tz_", "'now_op'"))
+    return any(word in schema for word in (*_MISREAD_BY_MSGSPEC, "'tz_", "'now_op'"))
 
 
 def _is_field_info(value: object) -> bool:
@@ -158,12 +163,16 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
         raise
 
 
-def _decode_pydantic_dataclass(kind: Any, aliases: AliasKeys, with_pydantic: _Decode, payload: bytes) -> Any:
-    """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
+def _decode_pydantic_dataclass(kind: Any, aliases: AliasKeys | None, with_pydantic: _Decode, payload: bytes) -> Any:
+    """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output.
+
+    ``aliases`` is None if msgspec can't misread ``kind``. Its result is then not compared with the payload, because a
+    right one may be written otherwise too: a set in another order, or a time with other digits.
+    """
     with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
         value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
         _fill_defaults(value, visited=set())
-        if _agree(_written(value), json.loads(payload), aliases):
+        if aliases is None or _agree(_written(value), json.loads(payload), aliases):
             return value
     return with_pydantic(payload)
 
@@ -190,6 +199,8 @@ def _fill_defaults(value: object, visited: set[int]) -> None:
 
 def _default_of(field_info: Any, owner: Any) -> object:
     if field_info.is_required():
+        if field_info.exclude:  # no payload has this field, and programs read the others
+            return field_info
         raise ValueError("a required field is missing")
     if getattr(field_info, "default_factory_takes_validated_data", False):
         return field_info.default_factory({field.name: getattr(owner, field.name, None) for field in fields(owner)})

@@ -4,7 +4,7 @@ import enum
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, date, time
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 
@@ -436,6 +436,41 @@ def test_post_init_may_link_a_child_to_its_parent():
     [bill] = message_of(b'[{"cents":100,"lines":[{}]}]').json(list[Bill])
     assert bill.lines[0].bill is bill
     assert (bill.cents, bill.tags, bill.tip) == (100, [], 10)
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        b'[{"cents":100,"tables":[2,1]}]',
+        b'[{"cents":100,"paid_at":"2027-01-05T14:02:00.120+00:00"}]',
+        b'[{"cents":100,"tip":1.5}]',
+        b'[{"cents":100,"guest":" anna "}]',
+    ],
+)
+def test_a_value_that_would_be_written_otherwise_changes_no_other_field(payload):
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)]
+        tables: set[int] = Field(default_factory=set)
+        paid_at: datetime | None = None
+        tip: Decimal = Decimal(0)
+        guest: str = ""
+
+        def __post_init__(self):
+            self.guest = self.guest.strip()
+
+    [bill] = message_of(payload).json(list[Bill])
+    assert bill.cents == 100
+
+
+def test_a_required_field_that_is_never_written_leaves_the_others_readable():
+    @pydantic.dataclasses.dataclass
+    class Login:
+        user: str
+        password: str = Field(exclude=True)
+
+    [login] = message_of(b'[{"user":"anna"}]').json(list[Login])
+    assert login.user == "anna"
 
 
 def test_post_init_may_use_the_default_of_a_missing_field():
