@@ -27,6 +27,7 @@ OPENED_EARLIER = (
     " a fixture that uses lanyinglog_cluster (docs/testing.md)"
 )
 TEST_HAS_ENDED = "this was opened with the cluster of a test that has ended: open it again (docs/testing.md)"
+_THIS_MACHINE = ("localhost", "::1", "0.0.0.0")
 
 
 class _Redirection(NamedTuple):
@@ -93,8 +94,16 @@ def running_temporary(addresses: Collection[Address]) -> Iterator[None]:
         _temporary.difference_update(addresses)
 
 
+def canonical(address: Address) -> Address:
+    """``address`` with one spelling for all names of this machine."""
+    host = address.host.lower()
+    if host in _THIS_MACHINE:
+        host = "127.0.0.1"
+    return Address(host, address.port)
+
+
 def is_temporary(address: Address) -> bool:
-    return address in _temporary
+    return canonical(address) in _temporary
 
 
 def keeps_its_cluster(tasks: TaskGroup) -> bool:
@@ -104,7 +113,7 @@ def keeps_its_cluster(tasks: TaskGroup) -> bool:
         return False
     if is_shared(opened.addresses):  # an application may have got that address from an earlier test's variable
         return False
-    return opened.addresses <= _temporary
+    return all(map(is_temporary, opened.addresses))
 
 
 def is_called_by_test() -> bool:

@@ -27,8 +27,9 @@ def in_a_test(cluster, temporary):
     return lambda: redirected(temporary.servers[0], lambda address: str(address) in cluster.servers)
 
 
-def connect_blocking(cluster):
-    return lanyinglog.sync.connect(cluster.servers, timing=PATIENT)
+def connect_blocking(cluster, host="127.0.0.1"):
+    servers = [server.replace("127.0.0.1", host) for server in cluster.servers]
+    return lanyinglog.sync.connect(servers, timing=PATIENT)
 
 
 async def send(publisher):
@@ -153,8 +154,9 @@ def test_a_redirected_clients_subscription_is_blocked_whatever_its_servers(clust
         assert next(messages).text == "real"
 
 
-def test_what_is_open_on_a_suites_second_cluster_stays_there_while_that_runs(temporary, in_a_test):
-    with loopback() as second, connect_blocking(second) as client:
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_what_is_open_on_a_suites_second_cluster_stays_there_while_that_runs(host, temporary, in_a_test):
+    with loopback() as second, connect_blocking(second, host) as client:
         push = client.push
         second_loop = client._loop
         with client.publisher() as publisher, client.subscribe("t") as messages:

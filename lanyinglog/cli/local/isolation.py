@@ -12,12 +12,10 @@ from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.temporary import START_S_MAX, TemporaryCluster
 from lanyinglog.client.arguments import parse_servers
-from lanyinglog.client.redirection import is_temporary
+from lanyinglog.client.redirection import canonical, is_temporary
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import CLIENT_LISTEN, Address
-
-_THIS_MACHINE = ("localhost", "::1", "0.0.0.0")
 
 
 def real_addresses(*, takes_all: bool) -> Callable[[Address], bool]:
@@ -27,22 +25,14 @@ def real_addresses(*, takes_all: bool) -> Callable[[Address], bool]:
         named += parse_servers(os.environ[SERVER_VARIABLE])
     with suppress(LanyingError, KeyError):
         named += parse_servers(open_cluster(Path(os.environ[DIR_VARIABLE])).servers)
-    real = set(map(_canonical, named))
+    real = set(map(canonical, named))
 
     def is_real(address: Address) -> bool:
-        address = _canonical(address)
         if is_temporary(address):
             return False
-        return takes_all or address in real
+        return takes_all or canonical(address) in real
 
     return is_real
-
-
-def _canonical(address: Address) -> Address:
-    host = address.host.lower()
-    if host in _THIS_MACHINE:
-        host = "127.0.0.1"
-    return Address(host, address.port)
 
 
 def empty(cluster: TemporaryCluster) -> None:
