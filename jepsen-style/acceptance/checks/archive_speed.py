@@ -2,6 +2,8 @@
 
 The cluster is that of the check ``archive``. Messages of 1,000 random bytes go to both logs in turn, and a probe
 publishes single ones. Extraction's memory is without the pages of mapped files, which belong to the kernel's cache.
+It includes what glibc keeps of freed blocks, which varies by a fifth between runs. So two further extractions, in which
+glibc returns those blocks at once, show whether the memory in use grows with the data.
 
 The nodes, the generator and an S3 server together need more than two slow cores for 20 MB/s. So:
 
@@ -39,7 +41,17 @@ BYTES_S, MESSAGE_BYTES, BATCH_MESSAGES, POOL_BATCHES = 20e6, 1_000, 500, 40
 CORE_BYTES_S = 7e6
 """What the nodes and the generator can carry on about half of a slow core."""
 PROBE_PAUSE_S, PERIOD_S = 0.011, 6.0
-LIMITS = {"s of lag": LOSS_S_MAX, "MB in the archiver": 200, "median ratio": 1.1, "time ratio": 12, "memory ratio": 1.1}
+LOAD_S, LATENCY_ROUNDS = 30, 5
+"""Also with ``--quick``: less data would not fill an extraction's buffers, and one round varies beyond the limit."""
+LIMITS = {
+    "s of lag": LOSS_S_MAX,
+    "MB in the archiver": 200,
+    "median ratio": 1.1,
+    "time ratio": 12,
+    "MB of memory of all": 160,
+    "memory ratio": 1.1,
+}
+RETURNS_FREED_BLOCKS = {"MALLOC_MMAP_THRESHOLD_": str(128 << 10)}
 
 
 class _Load(NamedTuple):
@@ -54,19 +66,21 @@ def run(scale: Scale) -> dict[str, Any]:
     with cluster_and_store() as (deployment, store):
         deployment.stop(EDGE)
         _catch_up(deployment)  # so that the load is archived as entries, and not within a base
-        directory, seconds = str(deployment.directory / "archive"), scale.pick(30, 6)
+        directory, seconds = str(deployment.directory / "archive"), LOAD_S
         archiver = start_archiver(deployment, directory)
         wait_for_bases(deployment, directory)
         began = time.time_ns()
         figures = _keeping_up(deployment, psutil.Process(archiver.pid), directory, seconds)
         archiver.kill()
         figures["MB/s to S3"] = BYTES_S * seconds / _catch_up(deployment) / 1e6
-        small, large = (_extract(deployment, began + seconds * NS // share) for share in (10, 1))
-        figures |= _latencies(deployment, store.process.pid, rounds=scale.pick(5, 1))
+        cuts = [began + seconds * NS // share for share in (10, 1)]
+        small, large = (_extract(deployment, until, {}) for until in cuts)
+        small_used, large_used = (_extract(deployment, until, RETURNS_FREED_BLOCKS)["MB of memory"] for until in cuts)
+        figures |= _latencies(deployment, store.process.pid, rounds=LATENCY_ROUNDS)
     figures |= {
         f"{key} of {name}": value for name, one in (("a tenth", small), ("all", large)) for key, value in one.items()
     }
-    figures |= {"time ratio": large["s"] / small["s"], "memory ratio": large["MB of memory"] / small["MB of memory"]}
+    figures |= {"time ratio": large["s"] / small["s"], "memory ratio": large_used / small_used}
     figures = {key: round(value, 2) for key, value in figures.items()}
     is_slow = min(figures["MB/s"], figures["MB/s to S3"]) < 0.97 * BYTES_S / 1e6
     is_slow |= any(figures[key] > limit for key, limit in LIMITS.items())
@@ -156,10 +170,10 @@ def _load(deployment: Deployment, bytes_s: float, seconds: float) -> _Load:
     return _Load(bytes_s * seconds / took_s, statistics.median(latencies) * 1e3)
 
 
-def _extract(deployment: Deployment, until: int) -> dict[str, float]:
+def _extract(deployment: Deployment, until: int, variables: dict[str, str]) -> dict[str, float]:
     target, began, peak = deployment.directory / "extracted", time.monotonic(), 0
     command = [sys.executable, "-m", "lanyinglog", "archive", "extract", ADDRESS, str(target), "--until", f"{until}ns"]
-    with psutil.Popen(command, env=deployment.environment, stdout=subprocess.DEVNULL) as process:
+    with psutil.Popen(command, env=deployment.environment | variables, stdout=subprocess.DEVNULL) as process:
         while process.poll() is None:
             with suppress(psutil.NoSuchProcess):
                 memory = process.memory_info()

@@ -48,6 +48,7 @@ from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.routes import MAIN
 from lanyinglog.net.address import Address
 from lanyinglog.process.log_output import configure_logging
+from lanyinglog.process.malloc_arenas import use_one_arena
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store.backup import DamagedBackup, Manifest
 from lanyinglog.text import values
@@ -240,6 +241,7 @@ def extract(
     Exits with 4, and names the nearest times that work, if the archive does not cover the moment or is damaged.
     """
     moment, seqs = _parse_until(until)
+    use_one_arena()  # or the threads that download would each keep the memory of their largest objects
     with (
         _showing_progress(form) as progress,
         closing(RetryingStore(store, OUTAGE_S)) as retrying,
