@@ -463,6 +463,16 @@ def test_a_value_that_would_be_written_otherwise_changes_no_other_field(payload)
     assert bill.cents == 100
 
 
+def test_a_json_field_of_a_nested_dataclass_is_parsed():
+    @pydantic.dataclasses.dataclass
+    class Event:
+        body: pydantic.Json[Any]
+        attempt: int = Field(1)
+
+    [event] = message_of(b'[{"body":"[1]","attempt":1}]').json(list[Event])
+    assert event.body == [1]
+
+
 def test_a_required_field_that_is_never_written_leaves_the_others_readable():
     @pydantic.dataclasses.dataclass
     class Login:
