@@ -28,7 +28,7 @@ NEEDS: tuple[str, ...] = ()
 WEIGHT = 0.7
 HARD = False
 KEY, CLUSTER = "suite", "suite"
-ASK_S = 2.0
+ASK_S, POLL_S = 2.0, 0.4
 TIMEOUT_S = 25.0
 """A new token counts 5 s after the leader has corrected the revocation, and other faults may hold that up."""
 REFUSALS_MIN = 10
@@ -68,13 +68,15 @@ def inject(nemesis: Nemesis, spec: FaultSpec) -> None:
 
 
 def _check(nemesis: Nemesis, user: str, old: list[str], witness: str, pid: int | None) -> None:
-    """Polls all nodes until they agree. A wrong answer that persists for `TIMEOUT_S` is an anomaly."""
+    """Polls all nodes until they agree. A wrong answer that persists for `TIMEOUT_S` is an anomaly.
+
+    It goes on after the end of the run, which may be shorter than that.
+    """
     wrong: dict[tuple[str, str], int] = {}
 
     def look() -> Pending | None:
         nonlocal old
-        if nemesis.stopped.wait(0.4):
-            return None
+        time.sleep(POLL_S)
         statuses = nemesis.cluster.statuses()
         if statuses.get(witness, {"pid": pid})["pid"] != pid:
             old = [token for token in old if not _is_early(token)]  # its record may have died with that node
