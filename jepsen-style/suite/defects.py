@@ -100,6 +100,19 @@ def _checksums_unchecked() -> Sequence[Change]:
     return [*_simulated("stored_crc_ignored")(), (batch, "crc32c", lambda data: EqualsAnything(0))]
 
 
+def _term_forgotten() -> Sequence[Change]:
+    """Also keeps PySyncObj from starting in the term of the last entry, which hides the defect except in a race."""
+    from pysyncobj import SyncObj
+
+    init = SyncObj.__init__
+
+    def in_stored_term(self: Any, *arguments: Any, **named: Any) -> None:
+        init(self, *arguments, **named)
+        self._SyncObj__raftCurrentTerm = self._SyncObj__raftLog.getCurrentTerm()
+
+    return [*_simulated("term_not_persisted")(), (SyncObj, "__init__", in_stored_term)]
+
+
 def _goes_on_after_io_error() -> Sequence[Change]:
     from lanyinglog.errors import StorageFull
     from lanyinglog.store.lmdb_store import LmdbStore
@@ -392,20 +405,26 @@ DEFECTS: dict[str, Defect] = {
     ),
     "votes-for-anyone": Defect(
         "a node votes for one that lacks entries (Raft 5.4.1)",
-        PROCESS,
+        ("kill",),
         _simulated("votes_for_anyone"),
+        scenario="stale-follower-returns",
+        workloads=("append", "tail"),
         caught_by=["lost-write", "dirty-read", "inconsistent-read", "replica-divergence", "node-ended"],
     ),
     "term-not-persisted": Defect(
-        "the term is not written to disk",
-        PROCESS,
-        _simulated("term_not_persisted"),
+        "a node that restarts has forgotten its term",
+        ("kill", "partition"),
+        _term_forgotten,
+        scenario="majority-restarts",
+        workloads=("append", "tail"),
         caught_by=["lost-write", "dirty-read", "inconsistent-read", "replica-divergence", "node-ended"],
     ),
     "commits-unproven": Defect(
         "a follower commits entries that were not proved equal to the leader's log",
-        PROCESS,
+        ("kill", "partition"),
         _simulated("commits_unproven"),
+        scenario="deposed-leader-returns",
+        workloads=("append", "tail"),
         caught_by=["lost-write", "dirty-read", "inconsistent-read", "replica-divergence", "node-ended"],
     ),
     "acks-before-commit": Defect(
@@ -448,12 +467,14 @@ DEFECTS: dict[str, Defect] = {
         "a revocation counts from the log's time, which may be far ahead",
         ("revoke",),
         _simulated("revoked_by_log_time"),
+        workloads=("append", "tail"),
         caught_by=["locked-out"],
     ),
     "admissions-stay-local": Defect(
         "only the node that admitted a token before its iat knows of it",
         ("revoke",),
         _simulated("admissions_stay_local"),
+        workloads=("append", "tail"),
         caught_by=["token-survived"],
     ),
     "apply-order": Defect(

@@ -79,6 +79,35 @@ SCENARIOS: dict[str, Scenario] = {
             (0.45, 4.5, "pause", "leader", {}),
         ),
     ),
+    "stale-follower-returns": Scenario(
+        "our own: a follower misses committed entries, and returns while the leader is dead. It must not be elected.",
+        nodes=3,
+        cycle_s=6.0,
+        script=(
+            (0.0, 1.6, "kill", "follower", {}),
+            (1.0, 3.0, "kill", "leader", {}),
+        ),
+    ),
+    "majority-restarts": Scenario(
+        "our own: a leader is cut off with entries that nobody else has, while the others restart. They must not "
+        "elect a leader in its term.",
+        nodes=3,
+        cycle_s=9.0,
+        script=(
+            (0.0, 6.0, "partition", "leader", {"kind": "leader", "lost": True}),
+            (0.35, 0.3, "kill", "followers", {}),
+        ),
+    ),
+    "deposed-leader-returns": Scenario(
+        "our own: a leader is cut off with entries that nobody else has, and returns two terms later, when the first "
+        "append that it gets does not match its log. It must not commit those entries.",
+        nodes=3,
+        cycle_s=13.0,
+        script=(
+            (0.0, 10.0, "partition", "leader", {"kind": "leader", "lost": True}),
+            (3.5, 0.3, "kill", "leader", {}),
+        ),
+    ),
     "coordinated-power-loss": Scenario(
         "NATS 2.12 (Jepsen, 2025): all nodes lose power at the same moment, again and again.",
         nodes=3,
