@@ -502,15 +502,17 @@ DEFECTS: dict[str, Defect] = {
     ),
     "shows-proposals": Defect(
         "readers at a leader see messages that are not committed yet",
-        PROCESS,
+        ("kill", "partition"),
         _simulated("readers_see_proposals"),
+        scenario="majority-restarts",
+        workloads=("append", "tail", "replay"),
         caught_by=["dirty-read", "inconsistent-read"],
     ),
     "index-skips": Defect(
         "the index of topics skips one entry too many",
         ("kill",),
         _simulated("index_skips_too_far"),
-        caught_by=["poll-skip"],
+        caught_by=["poll-skip", "job-lost"],
     ),
     "page-skips": Defect(
         "some pages of a subscription lack their first run",
