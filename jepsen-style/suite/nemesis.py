@@ -106,14 +106,12 @@ class Nemesis:
     def acquire_damage_lock(self) -> None:
         """Acquires `damage_lock`, which the caller must release. Raises `Skipped` if it is held."""
         if not self.damage_lock.acquire(blocking=False):
-            self.skipped += 1
             raise Skipped("another replica is damaged")
 
     @contextmanager
     def reserve_clocks(self) -> Iterator[None]:
         """Keeps other faults from setting a wall clock during the block. Raises `Skipped` if one is doing so."""
         if not self._clocks.acquire(blocking=False):
-            self.skipped += 1
             raise Skipped("another fault is using the clocks")
         try:
             yield
@@ -130,7 +128,6 @@ class Nemesis:
             free = [name for name in self.cluster.names if name not in self._held and self.cluster.nodes[name].running]
             chosen = self._choose(spec, free, leader)
             if not chosen:
-                self.skipped += 1
                 raise Skipped(f"{spec.fault}: no {spec.target} is free")
             self._held.update(chosen)
         try:
@@ -145,7 +142,6 @@ class Nemesis:
         with self._lock:
             free = [name for name in names if name not in self._held]
             if not free or (spec.target == ALL and len(free) < len(names)):
-                self.skipped += 1
                 raise Skipped(f"{spec.fault}: no {spec.target} is free")
             chosen = free if spec.target == ALL else [random.Random(spec.seed).choice(free)]
             self._held.update(chosen)

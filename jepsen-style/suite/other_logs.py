@@ -71,7 +71,6 @@ def struck(nemesis: Nemesis, spec: FaultSpec, signal_name: str) -> Iterator[LogP
             with suppress(psutil.NoSuchProcess):
                 processes.append(psutil.Process(rows[name]["pid"]))
         if not processes:
-            nemesis.skipped += 1
             raise Skipped(f"{spec.fault}: {log} has no {spec.target}")
         with nemesis.record(any_target, f"{signal_name} of {log} on {describe_nodes(spec, nodes)}", ()):
             yield LogProcesses(log, nodes, processes)

@@ -324,7 +324,7 @@ class Run:
             if not nemesis.stopped.is_set():
                 fault.inject(nemesis, spec)
         except Skipped:
-            return  # `nemesis` has counted it
+            nemesis.skipped += 1
         except Exception as error:
             # A failing fault is a problem of the suite, and then the run can't be judged.
             self._outcome.problems.append(f"the fault {spec.fault} (number {spec.number}) failed: {error!r}")

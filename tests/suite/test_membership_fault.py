@@ -168,7 +168,7 @@ def test_without_a_name_for_a_new_node_nothing_happens(nemesis: Nemesis) -> None
     nemesis.cluster.add_node()
     with pytest.raises(Skipped):
         fault.inject(nemesis, SPEC)
-    assert nemesis.skipped == 1 and not nemesis.faults and not nemesis.damage_lock.locked()
+    assert not nemesis.faults and not nemesis.damage_lock.locked()
 
 
 def test_no_copy_may_be_damaged_while_members_change(nemesis: Nemesis) -> None:

@@ -38,7 +38,6 @@ def inject(nemesis: Nemesis, spec: FaultSpec) -> None:
         try:
             joining = nemesis.cluster.add_node()
             if joining is None:
-                nemesis.skipped += 1
                 raise Skipped("no name is left for a new node")
             description = f"{joining.name} joins, and {describe_nodes(spec, [leaving])} leaves"
             with nemesis.record(spec, description, [leaving], out=[joining.name]):

@@ -221,9 +221,7 @@ def _faults(outcome: Outcome) -> str:
         )
         for one in sorted(outcome.faults, key=lambda one: one.t0)
     ]
-    skipped = (
-        f"<p>{outcome.skipped} more were skipped, because their target was not free.</p>" if outcome.skipped else ""
-    )
+    skipped = f"<p>{outcome.skipped} more were skipped for lack of a free target.</p>" if outcome.skipped else ""
     return (
         f"<section><h2>Faults</h2>{_table(('times', 'fault', 'what it does'), rows)}{skipped}"
         f"<details><summary>all {len(every)}, in order</summary>"
