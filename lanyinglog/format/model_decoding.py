@@ -22,7 +22,7 @@ from lanyinglog.format.model_aliases import AliasKeys, AliasMap
 from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
 
 _Decode = Callable[[bytes], Any]
-_MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_", "'type': 'json'")
+_MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_")
 """Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
 
 

@@ -2,6 +2,7 @@
 
 import enum
 import itertools
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
@@ -463,14 +464,15 @@ def test_a_value_that_would_be_written_otherwise_changes_no_other_field(payload)
     assert bill.cents == 100
 
 
-def test_a_json_field_of_a_nested_dataclass_is_parsed():
+@pytest.mark.parametrize("body", [{"tea": 1}, [1], "oolong", "123"])
+def test_a_json_field_of_a_nested_dataclass_keeps_its_stored_value(body):
     @pydantic.dataclasses.dataclass
     class Event:
         body: pydantic.Json[Any]
         attempt: int = Field(1)
 
-    [event] = message_of(b'[{"body":"[1]","attempt":1}]').json(list[Event])
-    assert event.body == [1]
+    [event] = message_of(json.dumps([{"body": body, "attempt": 1}]).encode()).json(list[Event])
+    assert event.body == body
 
 
 def test_a_required_field_that_is_never_written_leaves_the_others_readable():
