@@ -73,24 +73,32 @@ def _check(nemesis: Nemesis, user: str, old: list[str], witness: str, pid: int |
     It goes on after the end of the run, which may be shorter than that.
     """
     wrong: dict[tuple[str, str], int] = {}
+    has_answer = False
 
     def look() -> Pending | None:
-        nonlocal old
+        nonlocal old, has_answer
         time.sleep(POLL_S)
         statuses = nemesis.cluster.statuses()
         if statuses.get(witness, {"pid": pid})["pid"] != pid:
             old = [token for token in old if not _is_early(token)]  # its record may have died with that node
+        for of_removed_node in [key for key in wrong if key[1] not in nemesis.cluster.names]:
+            del wrong[of_removed_node]  # it can no longer correct its answer
         for node in statuses:
             answers = [_admits(nemesis, node, token) for token in old]
             fresh = _admits(nemesis, node, _signed(user, 0))
+            has_answer |= fresh is not None
             for anomaly, is_wrong in (("token-survived", True in answers), ("locked-out", fresh is False)):
                 if is_wrong:
                     wrong[anomaly, node] = wrong.get((anomaly, node), 0) + 1
                 elif fresh is not None:
                     wrong.pop((anomaly, node), None)
+        if not has_answer:
+            return Pending(f"no node says whether it accepts the tokens of {user}")
         return None if statuses and not wrong else Pending(f"new tokens of {user} are refused")
 
     if stall := liveness.wait(look, TIMEOUT_S):
+        if not has_answer:
+            nemesis.cluster.stalls.append(stall._replace(is_violation=False))
         for anomaly, node in (key for key, count in wrong.items() if count >= REFUSALS_MIN):
             if stall.is_violation or anomaly == "token-survived":  # which is a matter of safety
                 nemesis.report_anomaly(anomaly, f"{node}, long after the tokens of {user} were revoked")
