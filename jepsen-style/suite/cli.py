@@ -155,6 +155,8 @@ def _settings(options: argparse.Namespace, seed: int, directory: Path) -> Settin
     preset = PRESETS[options.preset]
     nodes = options.nodes or (SCENARIOS[options.scenario].nodes if options.scenario else 3)
     seconds = options.seconds if options.seconds is not None else preset.seconds
+    if options.scenario and seconds < (seconds_min := SCENARIOS[options.scenario].seconds_min):
+        _parser().error(f"the scenario {options.scenario} needs at least --seconds {seconds_min:g}")
     is_preset = options.seconds is None and not options.scenario
     operations_s = options.operations or (preset.operations_s if is_preset else OPERATIONS_S)
     # With fewer than three nodes, some faults never find a target.

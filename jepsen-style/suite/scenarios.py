@@ -7,6 +7,8 @@ from dataclasses import dataclass
 
 from suite.nemesis import FaultSpec
 
+FIRST_CYCLE_AT_S = 2.0
+
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
@@ -16,6 +18,11 @@ class Scenario:
     nodes: int
     cycle_s: float
     script: tuple[tuple[float, float, str, str, dict[str, object]], ...]
+
+    @property
+    def seconds_min(self) -> float:
+        """A shorter run has no fault, because only whole cycles are scheduled."""
+        return FIRST_CYCLE_AT_S + self.cycle_s
 
 
 SCENARIOS: dict[str, Scenario] = {
@@ -127,7 +134,7 @@ def specs(name: str, seed: int, seconds: float) -> list[FaultSpec]:
     scenario = SCENARIOS[name]
     rng = random.Random(f"scenario {seed}")
     found: list[FaultSpec] = []
-    cycle = 2.0
+    cycle = FIRST_CYCLE_AT_S
     while cycle + scenario.cycle_s <= seconds:
         for at, lasts, fault, target, settings in scenario.script:
             start = cycle + at + rng.uniform(0.0, 0.3)

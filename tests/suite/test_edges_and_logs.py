@@ -37,6 +37,7 @@ def test_a_preset_adds_its_faults_and_its_replay_command_repeats_it(preset: str,
         (["--faults", "kill-edge"], "kill-edge needs --edges"),
         (["--faults", "pause-log"], "pause-log needs --logs"),
         (["--logs", "1", "--scenario", "coordinated-power-loss"], "power needs a run without --logs"),
+        (["--scenario", "deposed-leader-returns", "--seconds", "14"], "needs at least --seconds 15"),
     ],
 )
 def test_a_fault_that_does_not_fit_is_refused(arguments: list[str], message: str, capsys) -> None:
