@@ -55,3 +55,17 @@ def test_without_any_answer_the_run_is_inconclusive(nemesis, monkeypatch):
     [stall] = nemesis.cluster.stalls
     assert not stall.is_violation
     assert not nemesis.anomalies
+
+
+def test_with_answers_only_from_a_removed_node_the_run_is_inconclusive(nemesis, monkeypatch):
+    def admits(nemesis, node, token):
+        if node == "n1":
+            return None
+        nemesis.cluster.names.remove("n2")
+        return False
+
+    monkeypatch.setattr(fault, "_admits", admits)
+    fault._check(nemesis, "anna", [], "n1", 7)
+    [stall] = nemesis.cluster.stalls
+    assert not stall.is_violation
+    assert not nemesis.anomalies

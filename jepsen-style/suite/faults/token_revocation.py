@@ -73,10 +73,13 @@ def _check(nemesis: Nemesis, user: str, old: list[str], witness: str, pid: int |
     It goes on after the end of the run, which may be shorter than that.
     """
     wrong: dict[tuple[str, str], int] = {}
-    has_answer = False
+    answered: set[str] = set()
+
+    def has_answer() -> bool:
+        return not answered.isdisjoint(nemesis.cluster.names)
 
     def look() -> Pending | None:
-        nonlocal old, has_answer
+        nonlocal old
         time.sleep(POLL_S)
         statuses = nemesis.cluster.statuses()
         if statuses.get(witness, {"pid": pid})["pid"] != pid:
@@ -86,18 +89,19 @@ def _check(nemesis: Nemesis, user: str, old: list[str], witness: str, pid: int |
         for node in statuses:
             answers = [_admits(nemesis, node, token) for token in old]
             fresh = _admits(nemesis, node, _signed(user, 0))
-            has_answer |= fresh is not None
+            if fresh is not None:
+                answered.add(node)
             for anomaly, is_wrong in (("token-survived", True in answers), ("locked-out", fresh is False)):
                 if is_wrong:
                     wrong[anomaly, node] = wrong.get((anomaly, node), 0) + 1
                 elif fresh is not None:
                     wrong.pop((anomaly, node), None)
-        if not has_answer:
+        if not has_answer():
             return Pending(f"no node says whether it accepts the tokens of {user}")
         return None if statuses and not wrong else Pending(f"new tokens of {user} are refused")
 
     if stall := liveness.wait(look, TIMEOUT_S):
-        if not has_answer:
+        if not has_answer():
             nemesis.cluster.stalls.append(stall._replace(is_violation=False))
         for anomaly, node in (key for key, count in wrong.items() if count >= REFUSALS_MIN):
             if stall.is_violation or anomaly == "token-survived":  # which is a matter of safety
