@@ -24,6 +24,8 @@ from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
 _Decode = Callable[[bytes], Any]
 _MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_")
 """Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
+_NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
+"""Words in pydantic's error for a `Json` field without JSON text. msgspec and unions pass on only an error's text."""
 
 
 def decode_model(payload: bytes, kind: Any) -> Any:
@@ -31,7 +33,14 @@ def decode_model(payload: bytes, kind: Any) -> Any:
     is_text_enum = isinstance(kind, type) and issubclass(kind, Enum) and issubclass(kind, str)
     if is_text_enum and not payload.startswith(b'"'):  # as a payload it is text, which has no quotes
         return kind(payload.decode())
-    return _decoder_of(kind)(payload)
+    try:
+        return _decoder_of(kind)(payload)
+    except ValueError as refusal:
+        # Another program may store the value of a nested dataclass's `Json` field, which only msgspec reads.
+        if not is_pydantic(kind) and any(word in str(refusal) for word in _NO_JSON_TEXT):
+            with suppress(ValueError, TypeError, AttributeError):
+                return _decode_with_msgspec(kind, payload)
+        raise
 
 
 def _decoder_of(kind: Any) -> _Decode:
@@ -170,11 +179,16 @@ def _decode_pydantic_dataclass(kind: Any, aliases: AliasKeys | None, with_pydant
     right one may be written otherwise too: a set in another order, or a time with other digits.
     """
     with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
-        value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
-        _fill_defaults(value, visited=set())
+        value = _decode_with_msgspec(kind, payload)
         if aliases is None or _agree(_written(value), json.loads(payload), aliases):
             return value
     return with_pydantic(payload)
+
+
+def _decode_with_msgspec(kind: Any, payload: bytes) -> Any:
+    value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
+    _fill_defaults(value, visited=set())
+    return value
 
 
 def _fill_defaults(value: object, visited: set[int]) -> None:

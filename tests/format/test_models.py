@@ -475,6 +475,57 @@ def test_a_json_field_of_a_nested_dataclass_keeps_its_stored_value(body):
     assert event.body == body
 
 
+@pytest.mark.parametrize("is_in_union", [False, True])
+@pytest.mark.parametrize("body", [{"tea": 1}, [1], "oolong"])
+def test_a_json_field_keeps_its_stored_value_beside_an_alias_and_bytes(body, is_in_union):
+    @pydantic.dataclasses.dataclass
+    class Event:
+        body: pydantic.Json[Any]
+        photo: bytes
+        attempt: int = Field(1, serialization_alias="try")
+
+    payload = json.dumps([{"body": body, "photo": "dGVh", "attempt": 2}]).encode()
+    [event] = message_of(payload).json(list[Event | int] if is_in_union else list[Event])
+    assert (event.body, event.photo, event.attempt) == (body, b"tea", 2)
+
+
+def test_a_union_does_not_take_plain_text_for_the_value_of_a_json_field():
+    @pydantic.dataclasses.dataclass
+    class Event:
+        body: pydantic.Json[Any]
+        attempt: int = Field(1, alias="try")
+
+    @pydantic.dataclasses.dataclass
+    class Note:
+        body: str
+
+    assert message_of(b'[{"body":"hello"}]').json(list[Event] | list[Note]) == [Note("hello")]
+
+
+def test_a_nested_dataclass_that_writes_json_text_itself_reads_it_back():
+    @pydantic.dataclasses.dataclass
+    class Event:
+        body: Annotated[Any, pydantic.PlainSerializer(json.dumps), pydantic.BeforeValidator(json.loads)]
+
+    [event] = message_of(json.dumps([{"body": '{"tea": 1}'}]).encode()).json(list[Event])
+    assert event.body == {"tea": 1}
+
+
+def test_reading_a_nested_dataclass_runs_no_computed_field():
+    @pydantic.dataclasses.dataclass
+    class Basket:
+        total: int
+        count: int = Field(0, alias="n")
+
+        @pydantic.computed_field
+        @property
+        def mean(self) -> float:
+            return self.total / self.count
+
+    [basket] = message_of(b'[{"total":6,"n":2}]').json(list[Basket])
+    assert basket.mean == 3
+
+
 def test_a_required_field_that_is_never_written_leaves_the_others_readable():
     @pydantic.dataclasses.dataclass
     class Login:
