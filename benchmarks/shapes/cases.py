@@ -84,7 +84,13 @@ _CASES = (
         Shape(640, other_messages=1),
     ),
     Case("readers", (1, 10, 200), (1, 100), ("subscribe-all", "subscribe")),
-    Case("keys", (10, 1_000, 100_000), (10, 10_000), ("keyed-worker", *_TABLES)),
+    Case(
+        "keys",
+        (10, 1_000, 100_000),
+        (10, 10_000),
+        ("keyed-worker", *_TABLES),
+        stated={"table-put": "a put costs more among many keys"},
+    ),
     # Runs of over 4 KiB are decoded in a thread for HTTP, and those of over 64 KiB for groups.
     Case(
         "size",
