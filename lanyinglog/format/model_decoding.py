@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
@@ -22,8 +22,13 @@ from lanyinglog.format.model_aliases import AliasKeys, AliasMap
 from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
 
 _Decode = Callable[[bytes], Any]
+_IsRight = Callable[[Any, bytes], bool]
+"""Whether the value that msgspec has read from a payload may be returned."""
 _MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_")
 """Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
+_STORED_IN_TWO_FORMS = ("'type': 'bytes'", "'type': 'json'")
+"""Words in a pydantic schema for fields that msgspec and pydantic write differently: as base64 or as text, and as a
+value or as JSON text. A payload does not show which form it has, and released programs rely on msgspec's."""
 _NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
 """Words in pydantic's error for a `Json` field without JSON text. msgspec and unions pass on only an error's text."""
 
@@ -99,10 +104,21 @@ def _delegate_to(decode: _Decode) -> _Delegate:
 
 def _dataclass_delegate(kind: Any, with_pydantic: _Decode) -> _Delegate:
     schema = sys.modules["pydantic"].TypeAdapter(kind).core_schema
-    aliases = None
-    if any(word in repr(schema) for word in _MISREAD_BY_MSGSPEC):
-        aliases = AliasMap(schema).alias_keys()
-    return _delegate_to(partial(_decode_pydantic_dataclass, kind, aliases, with_pydantic))
+    return _delegate_to(partial(_decode_pydantic_dataclass, kind, _check_of_msgspec(schema), with_pydantic))
+
+
+def _check_of_msgspec(schema: Any) -> _IsRight:
+    """Values are compared only where that is needed, because a right one may be written otherwise too: a set in another
+    order, or a time with other digits."""
+    words = repr(schema)
+    if not any(word in words for word in _MISREAD_BY_MSGSPEC):
+        return lambda value, payload: True
+    aliases = AliasMap(schema).alias_keys()
+    has_two_forms = any(word in words for word in _STORED_IN_TWO_FORMS)
+    if has_two_forms and "'ser_json_bytes': 'hex'" not in words:
+        alias_keys = set().union(*aliases.values())
+        return lambda value, payload: alias_keys.isdisjoint(_unread_keys(value, json.loads(payload)))
+    return lambda value, payload: _agree(_written(value), json.loads(payload), aliases)
 
 
 def _with_delegates(kind: Any) -> Any:
@@ -172,15 +188,11 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
         raise
 
 
-def _decode_pydantic_dataclass(kind: Any, aliases: AliasKeys | None, with_pydantic: _Decode, payload: bytes) -> Any:
-    """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output.
-
-    ``aliases`` is None if msgspec can't misread ``kind``. Its result is then not compared with the payload, because a
-    right one may be written otherwise too: a set in another order, or a time with other digits.
-    """
+def _decode_pydantic_dataclass(kind: Any, is_right: _IsRight, with_pydantic: _Decode, payload: bytes) -> Any:
+    """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
     with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
         value = _decode_with_msgspec(kind, payload)
-        if aliases is None or _agree(_written(value), json.loads(payload), aliases):
+        if is_right(value, payload):
             return value
     return with_pydantic(payload)
 
@@ -219,6 +231,22 @@ def _default_of(field_info: Any, owner: Any) -> object:
     if getattr(field_info, "default_factory_takes_validated_data", False):
         return field_info.default_factory({field.name: getattr(owner, field.name, None) for field in fields(owner)})
     return field_info.get_default(call_default_factory=True)
+
+
+def _unread_keys(value: Any, document: object) -> Iterator[str]:
+    """The keys of ``document``, at any depth, that ``value`` has no field or item for."""
+    if is_dataclass(value):
+        value = {field.name: getattr(value, field.name, None) for field in fields(value)}
+    if isinstance(value, dict) and isinstance(document, dict):
+        items = {str(getattr(key, "value", key)): item for key, item in value.items()}  # an Enum is stored as its value
+        for key, part in document.items():
+            if key in items:
+                yield from _unread_keys(items[key], part)
+            else:
+                yield key
+    elif isinstance(value, list | tuple | set | frozenset) and isinstance(document, list):
+        for item, part in zip(value, document, strict=False):
+            yield from _unread_keys(item, part)
 
 
 def _agree(written: object, document: object, aliases: AliasKeys) -> bool:
@@ -276,4 +304,10 @@ def _count_shared(written: object, document: object) -> int:
 
 
 def _written(value: object) -> Any:
+    """As in a publish, each item of a list or a dict is written by its own library."""
+    if isinstance(value, list | tuple):
+        return [_written(item) for item in value]
+    if isinstance(value, dict):
+        keys = to_builtins(dict.fromkeys(value))
+        return {key: _written(item) for key, item in zip(keys, value.values(), strict=False)}
     return json.loads(json.dumps(to_builtins(value, is_published=False)))  # tuples become lists

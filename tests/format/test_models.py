@@ -1,5 +1,6 @@
 """An application's own types as payloads."""
 
+import base64
 import enum
 import itertools
 import json
@@ -487,6 +488,54 @@ def test_a_json_field_keeps_its_stored_value_beside_an_alias_and_bytes(body, is_
     payload = json.dumps([{"body": body, "photo": "dGVh", "attempt": 2}]).encode()
     [event] = message_of(payload).json(list[Event | int] if is_in_union else list[Event])
     assert (event.body, event.photo, event.attempt) == (body, b"tea", 2)
+
+
+@pytest.mark.parametrize("photo", [b"tea", b"\xff\xd8\xff"])
+@pytest.mark.parametrize("body", [{"tea": 1}, "123"])
+def test_a_nested_dataclass_reads_base64_and_stored_values_of_another_program(photo, body):
+    @pydantic.dataclasses.dataclass
+    class Event:
+        photos: dict[str, bytes]
+        body: pydantic.Json[Any]
+        paid: Annotated[int, pydantic.PlainSerializer(str)]
+        attempt: Annotated[int, Field(serialization_alias="try")] = 1
+
+    stored = {"photos": {"try": base64.b64encode(photo).decode()}, "body": body, "paid": 5, "attempt": 2, "added": 1}
+    [event] = message_of(json.dumps([stored]).encode()).json(list[Event])
+    assert (event.photos, event.body, event.paid, event.attempt) == ({"try": photo}, body, 5, 2)
+
+
+@pytest.mark.parametrize("photo", [b"tea", b"dGVh"])
+def test_published_bytes_of_a_nested_dataclass_come_back_in_the_documented_ways(photo):
+    @pydantic.dataclasses.dataclass
+    class Plain:
+        photo: bytes
+
+    @pydantic.dataclasses.dataclass
+    class Encoded:
+        photo: pydantic.Base64Bytes
+
+    assert read_back([Plain(photo)], pydantic.RootModel[list[Plain]]).root == [Plain(photo)]
+    assert read_back([Encoded(base64.b64encode(photo))], list[Encoded])[0].photo == photo
+
+
+def test_bytes_do_not_hide_a_published_alias_or_a_declared_encoding():
+    @pydantic.dataclasses.dataclass
+    class Guest:
+        number: Annotated[int, Field(serialization_alias="guestId")] = 0
+
+    @pydantic.dataclasses.dataclass
+    class Visit:
+        photo: bytes
+        guests: dict[Dish, list[Guest]]
+
+    @pydantic.dataclasses.dataclass(config=pydantic.ConfigDict(ser_json_bytes="hex", val_json_bytes="hex"))
+    class Digest:
+        value: bytes
+
+    visits = [Visit(b"dGVh", {Dish.TEA: [Guest(7)]})]
+    assert read_back(visits, list[Visit]) == visits
+    assert read_back([Digest(b"\x01\x02")], list[Digest]) == [Digest(b"\x01\x02")]
 
 
 def test_a_union_does_not_take_plain_text_for_the_value_of_a_json_field():
