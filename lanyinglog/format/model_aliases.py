@@ -20,14 +20,15 @@ from typing import Any, NamedTuple
 from lanyinglog.format.models import MASK, to_builtins
 
 AliasKeys = dict[frozenset[str], set[str]]
-"""Maps the keys that a class writes to those under which its fields are read or written, other than their names."""
+"""Maps the keys of a class to those under which its fields are read or written, other than their names."""
 _Schema = dict[str, Any]
 _Path = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 _SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
 _INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
-_NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
+NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
+"""The keys of a schema whose values describe no part of the type."""
 _MISMATCH = 1_000
 """The distance of an unknown key, a wrong tag or a wrong shape. An absent field that has a default counts 1."""
 
@@ -39,6 +40,11 @@ class _AliasedField(NamedTuple):
     schema: _Schema
     validation_changes_default: bool
     is_excluded: bool
+
+    @property
+    def aliases(self) -> set[str]:
+        read = {str(path[0]) for path in self.read}
+        return {self.written, *read} - {self.name}
 
 
 class _Renamed(NamedTuple):
@@ -71,13 +77,21 @@ class AliasMap:
         return json.dumps(renamed).encode()
 
     def alias_keys(self) -> AliasKeys:
+        """By the keys that each class writes."""
         by_class: AliasKeys = {}
         for fields in self.fields.values():
             written = frozenset(field.written for field in fields if not field.is_excluded)
             keys = by_class.setdefault(written, set())
             for field in fields:
-                read = {str(path[0]) for path in field.read}
-                keys |= {field.written, *read} - {field.name}
+                keys |= field.aliases
+        return by_class
+
+    def alias_keys_by_names(self) -> AliasKeys:
+        by_class: AliasKeys = {}
+        for fields in self.fields.values():
+            keys = by_class.setdefault(frozenset(field.name for field in fields), set())
+            for field in fields:
+                keys |= field.aliases
         return by_class
 
     def _collect(self, part: object, config: _Schema) -> None:
@@ -101,7 +115,7 @@ class AliasMap:
                 self._unread_keys.add(f'"{key}"'.encode())
                 self._unread_keys.add(json.dumps(key).encode())
                 self._unread_keys.add(f'"{key}\\'.encode())  # in JSON that is embedded as text
-        self._collect([child for key, child in schema.items() if key not in _NO_SCHEMAS], config)
+        self._collect([child for key, child in schema.items() if key not in NO_SCHEMAS], config)
 
 
 def _fields_of(schema: _Schema, config: _Schema) -> Iterator[_AliasedField]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
@@ -18,17 +18,11 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgspec
 
-from lanyinglog.format.model_aliases import AliasKeys, AliasMap
-from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
+from lanyinglog.format.model_aliases import AliasMap
+from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, IsRight, as_written, check_of_msgspec
+from lanyinglog.format.models import TYPES_MAX, is_pydantic
 
 _Decode = Callable[[bytes], Any]
-_IsRight = Callable[[Any, bytes], bool]
-"""Whether the value that msgspec has read from a payload may be returned."""
-_MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_")
-"""Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
-_STORED_IN_TWO_FORMS = ("'type': 'bytes'", "'type': 'json'")
-"""Words in a pydantic schema for fields that msgspec and pydantic write differently: as base64 or as text, and as a
-value or as JSON text. A payload does not show which form it has, and released programs rely on msgspec's."""
 _NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
 """Words in pydantic's error for a `Json` field without JSON text. msgspec and unions pass on only an error's text."""
 
@@ -89,6 +83,14 @@ def _msgspec_decoder(kind: Any) -> _Decode:
     return msgspec.json.Decoder(kind, dec_hook=_decode_part).decode
 
 
+def _msgspec_supports(kind: Any) -> bool:
+    try:
+        _msgspec_decoder(kind)
+    except TypeError:
+        return False
+    return True
+
+
 class _Delegate(type):
     """A class that stands for a part of a type, so that msgspec leaves that part to ``decode``."""
 
@@ -104,21 +106,7 @@ def _delegate_to(decode: _Decode) -> _Delegate:
 
 def _dataclass_delegate(kind: Any, with_pydantic: _Decode) -> _Delegate:
     schema = sys.modules["pydantic"].TypeAdapter(kind).core_schema
-    return _delegate_to(partial(_decode_pydantic_dataclass, kind, _check_of_msgspec(schema), with_pydantic))
-
-
-def _check_of_msgspec(schema: Any) -> _IsRight:
-    """Values are compared only where that is needed, because a right one may be written otherwise too: a set in another
-    order, or a time with other digits."""
-    words = repr(schema)
-    if not any(word in words for word in _MISREAD_BY_MSGSPEC):
-        return lambda value, payload: True
-    aliases = AliasMap(schema).alias_keys()
-    has_two_forms = any(word in words for word in _STORED_IN_TWO_FORMS)
-    if has_two_forms and "'ser_json_bytes': 'hex'" not in words:
-        alias_keys = set().union(*aliases.values())
-        return lambda value, payload: alias_keys.isdisjoint(_unread_keys(value, json.loads(payload)))
-    return lambda value, payload: _agree(_written(value), json.loads(payload), aliases)
+    return _delegate_to(partial(_decode_pydantic_dataclass, kind, check_of_msgspec(schema), with_pydantic))
 
 
 def _with_delegates(kind: Any) -> Any:
@@ -141,9 +129,13 @@ def _with_delegates(kind: Any) -> Any:
     if origin in (Union, UnionType):
         with suppress(TypeError):
             union = Union[delegated]  # type: ignore[valid-type]  # noqa: UP007
-            _msgspec_decoder(union)
-            return union
-        return _delegate_to(partial(_decode_union, [_decoder_of(member) for member in arguments]))
+            if _msgspec_supports(union):
+                return union
+        if _msgspec_supports(kind):  # released programs rely on how it reads the members
+            members = [_msgspec_decoder(member) for member in delegated]
+        else:
+            members = [_decoder_of(member) for member in arguments]
+        return _delegate_to(partial(_decode_union, members))
     if delegated == arguments:
         return kind
     return origin[delegated]
@@ -154,7 +146,7 @@ def _needs_pydantic(kind: Any) -> bool:
     if any(_is_field_info(field.default) for field in kind.__dataclass_fields__.values()):
         return True
     schema = repr(kind.__pydantic_core_schema__)
-    return any(word in schema for word in (*_MISREAD_BY_MSGSPEC, "'tz_", "'now_op'"))
+    return any(word in schema for word in (*MISREAD_BY_MSGSPEC, "'tz_", "'now_op'"))
 
 
 def _is_field_info(value: object) -> bool:
@@ -183,12 +175,12 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
             return validate(without_names)
         with suppress(ValueError, LookupError, TypeError):  # the model's own validator may expect the written keys
             value = validate(payload)
-            if _written(value) == json.loads(payload):
+            if as_written(value) == json.loads(payload):
                 return value
         raise
 
 
-def _decode_pydantic_dataclass(kind: Any, is_right: _IsRight, with_pydantic: _Decode, payload: bytes) -> Any:
+def _decode_pydantic_dataclass(kind: Any, is_right: IsRight, with_pydantic: _Decode, payload: bytes) -> Any:
     """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
     with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
         value = _decode_with_msgspec(kind, payload)
@@ -233,44 +225,6 @@ def _default_of(field_info: Any, owner: Any) -> object:
     return field_info.get_default(call_default_factory=True)
 
 
-def _unread_keys(value: Any, document: object) -> Iterator[str]:
-    """The keys of ``document``, at any depth, that ``value`` has no field or item for."""
-    if is_dataclass(value):
-        value = {field.name: getattr(value, field.name, None) for field in fields(value)}
-    if isinstance(value, dict) and isinstance(document, dict):
-        items = {str(getattr(key, "value", key)): item for key, item in value.items()}  # an Enum is stored as its value
-        for key, part in document.items():
-            if key in items:
-                yield from _unread_keys(items[key], part)
-            else:
-                yield key
-    elif isinstance(value, list | tuple | set | frozenset) and isinstance(document, list):
-        for item, part in zip(value, document, strict=False):
-            yield from _unread_keys(item, part)
-
-
-def _agree(written: object, document: object, aliases: AliasKeys) -> bool:
-    """Whether they are equal, except for fields that only one side of an object has."""
-    if isinstance(written, dict) and isinstance(document, dict):
-        if _may_have_lost_keys(frozenset(written), frozenset(document), aliases):
-            return False
-        return all(_agree(written[key], document[key], aliases) for key in written.keys() & document.keys())
-    if isinstance(written, list) and isinstance(document, list) and len(written) == len(document):
-        return all(_agree(ours, theirs, aliases) for ours, theirs in zip(written, document, strict=True))
-    return written == document
-
-
-def _may_have_lost_keys(written: frozenset[str], given: frozenset[str], aliases: AliasKeys) -> bool:
-    unread = given - written
-    if not unread:
-        return False
-    if written in aliases:
-        return not unread.isdisjoint(aliases[written])
-    if written - given:  # msgspec may have read the keys of a dict otherwise
-        return True
-    return any(unread & keys for keys in aliases.values())  # a serializer has left fields out, so the class is unknown
-
-
 def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:
     """Returns the first member that would be written as ``payload``, or else the one that keeps most of its values."""
     document = json.loads(payload)
@@ -282,7 +236,11 @@ def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:
         except ValueError as error:
             problems.append(str(error))
             continue
-        written = _written(value)
+        try:
+            written = as_written(value)
+        except ValueError:  # pydantic can't write bytes that are not text
+            candidates.append((0, value))
+            continue
         # msgspec leaves a dataclass's default in its class, and then does not write it.
         has_defaults = is_dataclass(value) and isinstance(written, dict) and len(fields(value)) > len(written)
         if written == document and not has_defaults:
@@ -301,13 +259,3 @@ def _count_shared(written: object, document: object) -> int:
     if isinstance(written, list) and isinstance(document, list):
         return sum(map(_count_shared, written, document))
     return 0
-
-
-def _written(value: object) -> Any:
-    """As in a publish, each item of a list or a dict is written by its own library."""
-    if isinstance(value, list | tuple):
-        return [_written(item) for item in value]
-    if isinstance(value, dict):
-        keys = to_builtins(dict.fromkeys(value))
-        return {key: _written(item) for key, item in zip(keys, value.values(), strict=False)}
-    return json.loads(json.dumps(to_builtins(value, is_published=False)))  # tuples become lists

@@ -527,15 +527,66 @@ def test_bytes_do_not_hide_a_published_alias_or_a_declared_encoding():
     @pydantic.dataclasses.dataclass
     class Visit:
         photo: bytes
-        guests: dict[Dish, list[Guest]]
+        guests: dict[datetime, list[Guest]]
 
     @pydantic.dataclasses.dataclass(config=pydantic.ConfigDict(ser_json_bytes="hex", val_json_bytes="hex"))
     class Digest:
         value: bytes
 
-    visits = [Visit(b"dGVh", {Dish.TEA: [Guest(7)]})]
+    visits = [Visit(b"dGVh", {datetime(2027, 1, 5, tzinfo=UTC): [Guest(7)]})]
     assert read_back(visits, list[Visit]) == visits
     assert read_back([Digest(b"\x01\x02")], list[Digest]) == [Digest(b"\x01\x02")]
+
+
+@pydantic.dataclasses.dataclass
+class Photo:
+    data: bytes
+
+
+@pydantic.dataclasses.dataclass
+class Caption:
+    data: str
+
+
+@pytest.mark.parametrize(
+    ("payload", "kind", "expected"),
+    [
+        (b'{"data":"/9j/"}', Photo | list[Photo], Photo(b"\xff\xd8\xff")),
+        (b'[{"data":"/9j/"}]', Photo | list[Photo], [Photo(b"\xff\xd8\xff")]),
+        (b'[{"data":"dGVh"},1]', list[Photo | int], [Photo(b"tea"), 1]),
+        (b'[{"data":"test"}]', list[Photo] | list[Caption], [Caption("test")]),
+    ],
+)
+def test_a_union_reads_base64_unless_another_member_fits_exactly(payload, kind, expected):
+    assert message_of(payload).json(kind) == expected
+
+
+def test_the_alias_of_another_class_leaves_base64_decoded():
+    @pydantic.dataclasses.dataclass
+    class Post:
+        photo: bytes
+        cups: Cups
+
+    [post] = message_of(b'[{"photo":"dGVh","cups":{"cupCount":5},"cupCount":1}]').json(list[Post])
+    assert (post.photo, post.cups) == (b"tea", CUPS)
+
+
+def test_bytes_of_a_declared_form_leave_a_serializer_in_effect():
+    class Attachment(BaseModel):
+        data: bytes
+
+    def to_euros(value, info):
+        return value // 100 if info.mode == "json" else value
+
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        euros: Annotated[int, pydantic.PlainSerializer(lambda euros: 100 * euros), pydantic.BeforeValidator(to_euros)]
+        signature: pydantic.Base64Bytes
+        attachment: Attachment
+        form: dict[str, str] = Field(default_factory=dict, examples=[{"type": "json"}])
+
+    bills = [Bill(5, b"dGVh", Attachment(data=b"dGVh"))]
+    assert read_back(bills, list[Bill]) == bills
 
 
 def test_a_union_does_not_take_plain_text_for_the_value_of_a_json_field():
