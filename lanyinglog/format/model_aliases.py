@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from lanyinglog.format.models import MASK, to_builtins
 
 AliasKeys = dict[frozenset[str], set[str]]
-"""Maps the keys of a class to those under which its fields are read or written, other than their names."""
+"""Maps the keys that a class writes to those under which its fields are read or written, other than their names."""
 _Schema = dict[str, Any]
 _Path = tuple[str | int, ...]
 _ABSENT = object()
@@ -40,11 +40,6 @@ class _AliasedField(NamedTuple):
     schema: _Schema
     validation_changes_default: bool
     is_excluded: bool
-
-    @property
-    def aliases(self) -> set[str]:
-        read = {str(path[0]) for path in self.read}
-        return {self.written, *read} - {self.name}
 
 
 class _Renamed(NamedTuple):
@@ -77,22 +72,28 @@ class AliasMap:
         return json.dumps(renamed).encode()
 
     def alias_keys(self) -> AliasKeys:
-        """By the keys that each class writes."""
         by_class: AliasKeys = {}
         for fields in self.fields.values():
             written = frozenset(field.written for field in fields if not field.is_excluded)
             keys = by_class.setdefault(written, set())
             for field in fields:
-                keys |= field.aliases
+                read = {str(path[0]) for path in field.read}
+                keys |= {field.written, *read} - {field.name}
         return by_class
 
-    def alias_keys_by_names(self) -> AliasKeys:
-        by_class: AliasKeys = {}
+    def under_names(self, document: dict[str, Any], names: Set[str]) -> dict[str, Any]:
+        """``document`` with its aliased fields also under their names, if it is of a class that has all ``names``."""
+        named = {}
         for fields in self.fields.values():
-            keys = by_class.setdefault(frozenset(field.name for field in fields), set())
+            if not names <= {field.name for field in fields}:
+                continue
             for field in fields:
-                keys |= field.aliases
-        return by_class
+                for path in (*field.read, (field.written,)):
+                    value = _value_at(document, path)
+                    if value is not _ABSENT:
+                        named[field.name] = value
+                        break
+        return named | document
 
     def _collect(self, part: object, config: _Schema) -> None:
         if isinstance(part, list | tuple):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
@@ -19,10 +19,9 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 import msgspec
 
 from lanyinglog.format.model_aliases import AliasMap
-from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, IsRight, as_written, check_of_msgspec
+from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, Decode, as_written, guarded
 from lanyinglog.format.models import TYPES_MAX, is_pydantic
 
-_Decode = Callable[[bytes], Any]
 _NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
 """Words in pydantic's error for a `Json` field without JSON text. msgspec and unions pass on only an error's text."""
 
@@ -42,7 +41,7 @@ def decode_model(payload: bytes, kind: Any) -> Any:
         raise
 
 
-def _decoder_of(kind: Any) -> _Decode:
+def _decoder_of(kind: Any) -> Decode:
     if isinstance(kind, type):
         return _cached_decoder(kind, "")
     try:
@@ -53,12 +52,12 @@ def _decoder_of(kind: Any) -> _Decode:
 
 
 @lru_cache(maxsize=TYPES_MAX)
-def _cached_decoder(kind: Any, spelling: str) -> _Decode:
+def _cached_decoder(kind: Any, spelling: str) -> Decode:
     """``spelling`` is in the key because ``A | B`` equals ``B | A``, although the order decides a tie."""
     return _new_decoder(kind)
 
 
-def _new_decoder(kind: Any) -> _Decode:
+def _new_decoder(kind: Any) -> Decode:
     if is_pydantic(kind):
         validate = kind.__pydantic_validator__.validate_json  # first, because it completes a deferred model
         return partial(_decode_pydantic, validate, AliasMap(kind.__pydantic_core_schema__))
@@ -74,13 +73,23 @@ def _new_decoder(kind: Any) -> _Decode:
             raise unsupported from None
 
 
-def _adapter_decoder(kind: Any) -> _Decode:
+def _adapter_decoder(kind: Any) -> Decode:
     adapter = sys.modules["pydantic"].TypeAdapter(kind)
     return partial(_decode_pydantic, adapter.validate_json, AliasMap(adapter.core_schema))
 
 
-def _msgspec_decoder(kind: Any) -> _Decode:
-    return msgspec.json.Decoder(kind, dec_hook=_decode_part).decode
+def _msgspec_decoder(kind: Any) -> Decode:
+    decoder = msgspec.json.Decoder(kind, dec_hook=_decode_part)
+    if not _has_delegates_and_no_any(kind):
+        return decoder.decode
+    # A delegate gets its part parsed, and a float would round a `Decimal` that is stored as a number.
+    return msgspec.json.Decoder(kind, dec_hook=_decode_part, float_hook=msgspec.Raw).decode
+
+
+def _has_delegates_and_no_any(kind: Any) -> bool:
+    """msgspec calls its hook for floats also within an `Any`, whose reader expects a float."""
+    parts = repr(msgspec.inspect.type_info(kind))
+    return ".Delegate'" in parts and "AnyType" not in parts
 
 
 def _msgspec_supports(kind: Any) -> bool:
@@ -94,19 +103,20 @@ def _msgspec_supports(kind: Any) -> bool:
 class _Delegate(type):
     """A class that stands for a part of a type, so that msgspec leaves that part to ``decode``."""
 
-    decode: _Decode
+    decode: Decode
 
     def __instancecheck__(cls, instance: object) -> bool:
         return True  # msgspec checks the result of its hook
 
 
-def _delegate_to(decode: _Decode) -> _Delegate:
+def _delegate_to(decode: Decode) -> _Delegate:
     return _Delegate("Delegate", (), {"decode": staticmethod(decode)})
 
 
-def _dataclass_delegate(kind: Any, with_pydantic: _Decode) -> _Delegate:
+def _dataclass_delegate(kind: Any, with_pydantic: Decode) -> _Delegate:
     schema = sys.modules["pydantic"].TypeAdapter(kind).core_schema
-    return _delegate_to(partial(_decode_pydantic_dataclass, kind, check_of_msgspec(schema), with_pydantic))
+    with_msgspec = guarded(partial(_decode_with_msgspec, kind), schema)
+    return _delegate_to(partial(_decode_pydantic_dataclass, with_msgspec, with_pydantic))
 
 
 def _with_delegates(kind: Any) -> Any:
@@ -163,7 +173,7 @@ def _decode_part(kind: Any, parsed: object) -> Any:
     return _decoder_of(kind)(payload)
 
 
-def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> Any:
+def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
     renamed = aliases.rename(payload)
     if renamed is payload:
         return validate(payload)
@@ -180,12 +190,10 @@ def _decode_pydantic(validate: _Decode, aliases: AliasMap, payload: bytes) -> An
         raise
 
 
-def _decode_pydantic_dataclass(kind: Any, is_right: IsRight, with_pydantic: _Decode, payload: bytes) -> Any:
+def _decode_pydantic_dataclass(with_msgspec: Decode, with_pydantic: Decode, payload: bytes) -> Any:
     """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
     with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
-        value = _decode_with_msgspec(kind, payload)
-        if is_right(value, payload):
-            return value
+        return with_msgspec(payload)
     return with_pydantic(payload)
 
 
@@ -225,7 +233,7 @@ def _default_of(field_info: Any, owner: Any) -> object:
     return field_info.get_default(call_default_factory=True)
 
 
-def _decode_union(members: Sequence[_Decode], payload: bytes) -> Any:
+def _decode_union(members: Sequence[Decode], payload: bytes) -> Any:
     """Returns the first member that would be written as ``payload``, or else the one that keeps most of its values."""
     document = json.loads(payload)
     candidates = []

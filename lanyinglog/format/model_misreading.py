@@ -1,31 +1,35 @@
-"""Tells whether msgspec, which knows nothing of pydantic, has misread a pydantic dataclass."""
+"""Keeps msgspec, which knows nothing of pydantic, from misreading a pydantic dataclass."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
 from dataclasses import fields, is_dataclass
+from functools import partial
+from itertools import chain, repeat
 from typing import Any
+
+import msgspec
 
 from lanyinglog.format.model_aliases import NO_SCHEMAS, AliasKeys, AliasMap
 from lanyinglog.format.models import to_builtins
 
-IsRight = Callable[[Any, bytes], bool]
-"""Whether the value that msgspec has read from a payload may be returned."""
+Decode = Callable[[bytes], Any]
 MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_")
 """Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
 
 
-def check_of_msgspec(schema: Any) -> IsRight:
-    """Compares values only where needed, because a right one may be written otherwise too, such as a set."""
+def guarded(with_msgspec: Decode, schema: Any) -> Decode:
+    """The result corrects a misreading, or raises `ValueError` for it.
+
+    Values are compared only where that is needed, because a right one may be written otherwise too, such as a set.
+    """
     if not any(word in repr(schema) for word in MISREAD_BY_MSGSPEC):
-        return lambda value, payload: True
+        return with_msgspec
     aliases = AliasMap(schema)
     if _has_two_forms(schema):
-        by_names = aliases.alias_keys_by_names()
-        return lambda value, payload: not _uses_alias(value, json.loads(payload), by_names)
-    by_written_keys = aliases.alias_keys()
-    return lambda value, payload: _agree(as_written(value), json.loads(payload), by_written_keys)
+        return partial(_decode_under_names, with_msgspec, aliases)
+    return partial(_decode_and_compare, with_msgspec, aliases.alias_keys())
 
 
 def _has_two_forms(part: object) -> bool:
@@ -40,27 +44,47 @@ def _has_two_forms(part: object) -> bool:
         return any(map(_has_two_forms, part.values()))
     if kind == "model":  # only pydantic reads it
         return False
-    if "serialization" in part or part.get("config", {}).get("ser_json_bytes") == "hex":  # its form is declared
+    if part.get("config", {}).get("ser_json_bytes") == "hex":  # msgspec would take that for base64
         return False
     if kind in ("bytes", "json"):
         return True
-    return any(_has_two_forms(child) for key, child in part.items() if key not in NO_SCHEMAS)
+    children = [child for key, child in part.items() if key not in NO_SCHEMAS]
+    children.append(part.get("serialization"))  # `SkipValidation` keeps the field's type only there
+    return _has_two_forms(children)
 
 
-def _uses_alias(value: Any, document: object, by_names: AliasKeys) -> bool:
-    """Whether ``document``, from which ``value`` was read, has a field under an alias at any depth."""
+def _decode_under_names(with_msgspec: Decode, aliases: AliasMap, payload: bytes) -> Any:
+    """Reads again for each level of aliases, because only a value shows which class an object has."""
+    value = with_msgspec(payload)
+    document = msgspec.json.Decoder(float_hook=msgspec.Raw).decode(payload)  # a float would round a `Decimal`
+    while (named := _under_names(value, document, aliases)) != document:
+        document = named
+        value = with_msgspec(msgspec.json.encode(document))
+    return value
+
+
+def _under_names(value: Any, document: Any, aliases: AliasMap) -> Any:
+    """``document``, from which ``value`` was read, with each aliased field also under its name."""
     if is_dataclass(value):
         value = {field.name: getattr(value, field.name, None) for field in fields(value)}
     if isinstance(value, dict) and isinstance(document, dict):
-        if any(value.keys() <= names and not keys.isdisjoint(document) for names, keys in by_names.items()):
-            return True
-        if value.keys() & document.keys():
-            return any(_uses_alias(value[key], document[key], by_names) for key in value.keys() & document.keys())
-        # Keys that are not text have another form in JSON, but the same order.
-        return _uses_alias(list(value.values()), list(document.values()), by_names)
+        if not all(isinstance(key, str) for key in value):  # such keys have another form in JSON, but the same order
+            value = dict(zip(document, value.values(), strict=False))
+        parts = {key: _under_names(value.get(key), part, aliases) for key, part in document.items()}
+        if document.keys() <= value.keys():
+            return parts
+        return aliases.under_names(parts, value.keys())
     if isinstance(value, list | tuple | set | frozenset) and isinstance(document, list):
-        return any(_uses_alias(item, part, by_names) for item, part in zip(value, document, strict=False))
-    return False
+        items = chain(value, repeat(None))  # a set may have fewer
+        return [_under_names(item, part, aliases) for part, item in zip(document, items, strict=False)]
+    return document
+
+
+def _decode_and_compare(with_msgspec: Decode, aliases: AliasKeys, payload: bytes) -> Any:
+    value = with_msgspec(payload)
+    if not _agree(as_written(value), json.loads(payload), aliases):
+        raise ValueError("pydantic would write another payload")
+    return value
 
 
 def _agree(written: object, document: object, aliases: AliasKeys) -> bool:
