@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterator, Set
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -57,6 +57,7 @@ class AliasMap:
         self.definitions: dict[str, _Schema] = {}
         self.fields: dict[int, list[_AliasedField]] = {}
         """By the id of an object's schema."""
+        self._dataclass_fields: dict[type, list[_AliasedField]] = {}
         self.ignoring_extras: set[int] = set()
         self._unread_keys: set[bytes] = set()
         self._collect(schema, {})
@@ -81,18 +82,17 @@ class AliasMap:
                 keys |= {field.written, *read} - {field.name}
         return by_class
 
-    def under_names(self, document: dict[str, Any], names: Set[str]) -> dict[str, Any]:
-        """``document`` with its aliased fields also under their names, if it is of a class that has all ``names``."""
+    def under_names(self, document: dict[str, Any], dataclass: type) -> dict[str, Any]:
+        """``document`` with the aliased fields of ``dataclass`` also under their names, where those are free."""
+        fields = self._dataclass_fields.get(dataclass, [])
+        names = {field.name for field in fields}
         named = {}
-        for fields in self.fields.values():
-            if not names <= {field.name for field in fields}:
-                continue
-            for field in fields:
-                for path in (*field.read, (field.written,)):
-                    value = _value_at(document, path)
-                    if value is not _ABSENT:
-                        named[field.name] = value
-                        break
+        for field in fields:
+            for path in (*field.read, (field.written,)):
+                value = _value_at(document, path)
+                if value is not _ABSENT and path[0] not in names:
+                    named[field.name] = value
+                    break
         return named | document
 
     def _collect(self, part: object, config: _Schema) -> None:
@@ -117,6 +117,11 @@ class AliasMap:
                 self._unread_keys.add(json.dumps(key).encode())
                 self._unread_keys.add(f'"{key}\\'.encode())  # in JSON that is embedded as text
         self._collect([child for key, child in schema.items() if key not in NO_SCHEMAS], config)
+        if schema["type"] == "dataclass":
+            arguments = schema["schema"]
+            while "schema" in arguments:  # validators wrap them
+                arguments = arguments["schema"]
+            self._dataclass_fields[schema["cls"]] = self.fields.get(id(arguments), [])
 
 
 def _fields_of(schema: _Schema, config: _Schema) -> Iterator[_AliasedField]:

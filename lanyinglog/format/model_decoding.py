@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache, partial
-from types import UnionType
+from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgspec
@@ -22,6 +22,7 @@ from lanyinglog.format.model_aliases import AliasMap
 from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, Decode, as_written, guarded
 from lanyinglog.format.models import TYPES_MAX, is_pydantic
 
+_LEAVES_WITHOUT_ANY = (NoneType, bool, int, float, str, ...)
 _NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
 """Words in pydantic's error for a `Json` field without JSON text. msgspec and unions pass on only an error's text."""
 
@@ -79,17 +80,28 @@ def _adapter_decoder(kind: Any) -> Decode:
 
 
 def _msgspec_decoder(kind: Any) -> Decode:
-    decoder = msgspec.json.Decoder(kind, dec_hook=_decode_part)
-    if not _has_delegates_and_no_any(kind):
-        return decoder.decode
-    # A delegate gets its part parsed, and a float would round a `Decimal` that is stored as a number.
-    return msgspec.json.Decoder(kind, dec_hook=_decode_part, float_hook=msgspec.Raw).decode
+    """A delegate gets its part parsed, where a float would round a `Decimal` that is stored as a number. But msgspec
+    also calls the hook for floats within an `Any`, whose reader expects a float."""
+    if all(isinstance(leaf, _Delegate) or leaf in _LEAVES_WITHOUT_ANY for leaf in _leaves_of(kind)):
+        return msgspec.json.Decoder(kind, dec_hook=_decode_part, float_hook=msgspec.Raw).decode
+    return msgspec.json.Decoder(kind, dec_hook=_decode_part).decode
 
 
-def _has_delegates_and_no_any(kind: Any) -> bool:
-    """msgspec calls its hook for floats also within an `Any`, whose reader expects a float."""
-    parts = repr(msgspec.inspect.type_info(kind))
-    return ".Delegate'" in parts and "AnyType" not in parts
+def _leaves_of(kind: Any) -> Iterator[Any]:
+    """The types of the values within containers and unions. It does not enter a class with fields."""
+    origin = get_origin(kind)
+    arguments = get_args(kind)
+    if not arguments:
+        yield kind
+    elif origin is Annotated:
+        yield from _leaves_of(arguments[0])
+    elif origin in (dict, Mapping):
+        yield from _leaves_of(arguments[-1])
+    elif origin in (list, tuple, set, frozenset, Sequence, Union, UnionType):
+        for argument in arguments:
+            yield from _leaves_of(argument)
+    else:
+        yield kind
 
 
 def _msgspec_supports(kind: Any) -> bool:

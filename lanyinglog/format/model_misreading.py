@@ -17,6 +17,7 @@ from lanyinglog.format.models import to_builtins
 Decode = Callable[[bytes], Any]
 MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_")
 """Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
+_parse_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode  # a float would round a `Decimal`
 
 
 def guarded(with_msgspec: Decode, schema: Any) -> Decode:
@@ -56,7 +57,7 @@ def _has_two_forms(part: object) -> bool:
 def _decode_under_names(with_msgspec: Decode, aliases: AliasMap, payload: bytes) -> Any:
     """Reads again for each level of aliases, because only a value shows which class an object has."""
     value = with_msgspec(payload)
-    document = msgspec.json.Decoder(float_hook=msgspec.Raw).decode(payload)  # a float would round a `Decimal`
+    document = _parse_exactly(payload)
     while (named := _under_names(value, document, aliases)) != document:
         document = named
         value = with_msgspec(msgspec.json.encode(document))
@@ -65,15 +66,13 @@ def _decode_under_names(with_msgspec: Decode, aliases: AliasMap, payload: bytes)
 
 def _under_names(value: Any, document: Any, aliases: AliasMap) -> Any:
     """``document``, from which ``value`` was read, with each aliased field also under its name."""
-    if is_dataclass(value):
-        value = {field.name: getattr(value, field.name, None) for field in fields(value)}
+    if is_dataclass(value) and isinstance(document, dict):
+        contents = {field.name: getattr(value, field.name, None) for field in fields(value)}
+        return aliases.under_names(_under_names(contents, document, aliases), type(value))
     if isinstance(value, dict) and isinstance(document, dict):
         if not all(isinstance(key, str) for key in value):  # such keys have another form in JSON, but the same order
             value = dict(zip(document, value.values(), strict=False))
-        parts = {key: _under_names(value.get(key), part, aliases) for key, part in document.items()}
-        if document.keys() <= value.keys():
-            return parts
-        return aliases.under_names(parts, value.keys())
+        return {key: _under_names(value.get(key), part, aliases) for key, part in document.items()}
     if isinstance(value, list | tuple | set | frozenset) and isinstance(document, list):
         items = chain(value, repeat(None))  # a set may have fewer
         return [_under_names(item, part, aliases) for part, item in zip(document, items, strict=False)]

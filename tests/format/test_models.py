@@ -589,6 +589,25 @@ def test_a_decimal_that_is_stored_as_a_number_keeps_its_digits():
     assert message_of(payload).json(tuple[Trade, Any])[1] == 1.5
 
 
+def test_classes_with_the_same_field_names_keep_their_own_aliases():
+    @pydantic.dataclasses.dataclass
+    class Buyer:
+        id: int = Field(0, alias="buyerId")
+
+    @pydantic.dataclasses.dataclass
+    class Seller:
+        id: int = Field(0, alias="sellerId")
+
+    @pydantic.dataclasses.dataclass
+    class Sale:
+        buyer: Buyer
+        seller: Seller
+        receipt: bytes = b""
+
+    [sale] = message_of(b'[{"buyer":{"buyerId":1,"sellerId":2},"seller":{"buyerId":1}}]').json(list[Sale])
+    assert (sale.buyer.id, sale.seller.id) == (1, 0)
+
+
 def test_the_alias_of_another_class_leaves_base64_decoded():
     @pydantic.dataclasses.dataclass
     class Post:
