@@ -82,9 +82,20 @@ def _adapter_decoder(kind: Any) -> Decode:
 def _msgspec_decoder(kind: Any) -> Decode:
     """A delegate gets its part parsed, where a float would round a `Decimal` that is stored as a number. But msgspec
     also calls the hook for floats within an `Any`, whose reader expects a float."""
-    if all(isinstance(leaf, _Delegate) or leaf in _LEAVES_WITHOUT_ANY for leaf in _leaves_of(kind)):
-        return msgspec.json.Decoder(kind, dec_hook=_decode_part, float_hook=msgspec.Raw).decode
-    return msgspec.json.Decoder(kind, dec_hook=_decode_part).decode
+    if _may_have_any(kind):
+        return msgspec.json.Decoder(kind, dec_hook=_decode_part).decode
+    return msgspec.json.Decoder(kind, dec_hook=_decode_part, float_hook=msgspec.Raw).decode
+
+
+def _may_have_any(kind: Any) -> bool:
+    return not all(isinstance(leaf, _Delegate) or leaf in _LEAVES_WITHOUT_ANY for leaf in _leaves_of(kind))
+
+
+def _without_any(part: Any) -> Any:
+    """Keeps an `Any` in ``part`` from costing the delegates beside it their exact numbers."""
+    if _may_have_any(part) and _msgspec_supports(part):
+        return _delegate_to(_msgspec_decoder(part))
+    return part
 
 
 def _leaves_of(kind: Any) -> Iterator[Any]:
@@ -148,6 +159,8 @@ def _with_delegates(kind: Any) -> Any:
         delegated = (_with_delegates(arguments[0]), *arguments[1:])
     else:
         delegated = tuple(map(_with_delegates, arguments))
+    if origin in (tuple, Union, UnionType) and delegated != arguments:
+        delegated = tuple(map(_without_any, delegated))
     if origin in (Union, UnionType):
         with suppress(TypeError):
             union = Union[delegated]  # type: ignore[valid-type]  # noqa: UP007
@@ -258,7 +271,7 @@ def _decode_union(members: Sequence[Decode], payload: bytes) -> Any:
             continue
         try:
             written = as_written(value)
-        except ValueError:  # pydantic can't write bytes that are not text
+        except (ValueError, TypeError):  # such as bytes that are not text, which pydantic can't write
             candidates.append((0, value))
             continue
         # msgspec leaves a dataclass's default in its class, and then does not write it.

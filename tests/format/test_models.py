@@ -586,7 +586,8 @@ def test_a_decimal_that_is_stored_as_a_number_keeps_its_digits():
     payload = f'[{{"price":{price},"extra":1.5}},1.5]'.encode()
     trade, other = message_of(payload).json(list[Trade | Decimal])
     assert (str(trade.price), trade.extra, other) == (price, 1.5, Decimal("1.5"))
-    assert message_of(payload).json(tuple[Trade, Any])[1] == 1.5
+    assert message_of(payload).json(tuple[Trade, Any]) == (trade, 1.5)
+    assert message_of(payload).json(list[Trade | float] | dict[str, Any]) == [trade, 1.5]
 
 
 def test_classes_with_the_same_field_names_keep_their_own_aliases():
