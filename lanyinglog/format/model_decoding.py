@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache, partial
-from types import NoneType, UnionType
+from types import UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgspec
@@ -22,7 +22,6 @@ from lanyinglog.format.model_aliases import AliasMap
 from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, Decode, as_written, guarded
 from lanyinglog.format.models import TYPES_MAX, is_pydantic
 
-_LEAVES_WITHOUT_ANY = (NoneType, bool, int, float, str, ...)
 _NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
 """Words in pydantic's error for a `Json` field without JSON text. msgspec and unions pass on only an error's text."""
 
@@ -63,7 +62,7 @@ def _new_decoder(kind: Any) -> Decode:
         validate = kind.__pydantic_validator__.validate_json  # first, because it completes a deferred model
         return partial(_decode_pydantic, validate, AliasMap(kind.__pydantic_core_schema__))
     try:
-        return _msgspec_decoder(_with_delegates(kind))
+        return _delegating_decoder(kind)
     except TypeError as unsupported:  # such as a dataclass with a union of models in a field
         pydantic = sys.modules.get("pydantic")
         if pydantic is None or not hasattr(pydantic, "TypeAdapter"):
@@ -80,39 +79,40 @@ def _adapter_decoder(kind: Any) -> Decode:
 
 
 def _msgspec_decoder(kind: Any) -> Decode:
-    """A delegate gets its part parsed, where a float would round a `Decimal` that is stored as a number. But msgspec
-    also calls the hook for floats within an `Any`, whose reader expects a float."""
-    if _may_have_any(kind):
-        return msgspec.json.Decoder(kind, dec_hook=_decode_part).decode
-    return msgspec.json.Decoder(kind, dec_hook=_decode_part, float_hook=msgspec.Raw).decode
+    return msgspec.json.Decoder(kind, dec_hook=_decode_part).decode
 
 
-def _may_have_any(kind: Any) -> bool:
-    return not all(isinstance(leaf, _Delegate) or leaf in _LEAVES_WITHOUT_ANY for leaf in _leaves_of(kind))
+def _delegating_decoder(kind: Any) -> Decode:
+    delegated = _with_delegates(kind)
+    decode = _msgspec_decoder(delegated)  # also raises `TypeError` for a type that msgspec can't read
+    if delegated is kind:
+        return decode
+    return partial(_decode_keeping_digits, delegated)
 
 
-def _without_any(part: Any) -> Any:
-    """Keeps an `Any` in ``part`` from costing the delegates beside it their exact numbers."""
-    if _may_have_any(part) and _msgspec_supports(part):
-        return _delegate_to(_msgspec_decoder(part))
-    return part
+def _decode_keeping_digits(kind: Any, payload: bytes) -> Any:
+    """A delegate gets its part parsed, where a float would round a `Decimal` that is stored as a number."""
+    rounded: list[float] = []  # keeps their ids in use
+    stored_by_id: dict[int, msgspec.Raw] = {}
 
+    def parse_float(text: str) -> float:
+        number = float(text)
+        if repr(number) != text:
+            rounded.append(number)
+            stored_by_id[id(number)] = msgspec.Raw(text)
+        return number
 
-def _leaves_of(kind: Any) -> Iterator[Any]:
-    """The types of the values within containers and unions. It does not enter a class with fields."""
-    origin = get_origin(kind)
-    arguments = get_args(kind)
-    if not arguments:
-        yield kind
-    elif origin is Annotated:
-        yield from _leaves_of(arguments[0])
-    elif origin in (dict, Mapping):
-        yield from _leaves_of(arguments[-1])
-    elif origin in (list, tuple, set, frozenset, Sequence, Union, UnionType):
-        for argument in arguments:
-            yield from _leaves_of(argument)
-    else:
-        yield kind
+    def as_stored(parsed: object) -> object:
+        if isinstance(parsed, dict):
+            return {key: as_stored(item) for key, item in parsed.items()}
+        if isinstance(parsed, list):
+            return [as_stored(item) for item in parsed]
+        return stored_by_id.get(id(parsed), parsed)
+
+    def decode_part(part: Any, parsed: object) -> Any:
+        return _decode_part(part, as_stored(parsed) if rounded else parsed)
+
+    return msgspec.json.Decoder(kind, dec_hook=decode_part, float_hook=parse_float).decode(payload)
 
 
 def _msgspec_supports(kind: Any) -> bool:
@@ -159,21 +159,30 @@ def _with_delegates(kind: Any) -> Any:
         delegated = (_with_delegates(arguments[0]), *arguments[1:])
     else:
         delegated = tuple(map(_with_delegates, arguments))
-    if origin in (tuple, Union, UnionType) and delegated != arguments:
-        delegated = tuple(map(_without_any, delegated))
     if origin in (Union, UnionType):
-        with suppress(TypeError):
-            union = Union[delegated]  # type: ignore[valid-type]  # noqa: UP007
-            if _msgspec_supports(union):
-                return union
-        if _msgspec_supports(kind):  # released programs rely on how it reads the members
-            members = [_msgspec_decoder(member) for member in delegated]
-        else:
-            members = [_decoder_of(member) for member in arguments]
-        return _delegate_to(partial(_decode_union, members))
+        return _union_with_delegates(kind, delegated)
     if delegated == arguments:
         return kind
     return origin[delegated]
+
+
+def _union_with_delegates(kind: Any, delegated: tuple[Any, ...]) -> Any:
+    members = get_args(kind)
+    with suppress(TypeError):
+        union = Union[delegated]  # type: ignore[valid-type]  # noqa: UP007
+        if _msgspec_supports(union):
+            return kind if delegated == members else union
+    if not _msgspec_supports(kind):
+        return _delegate_to(partial(_decode_union, [_decoder_of(member) for member in members]))
+    # Released programs rely on how msgspec reads the members, and on its choice among numbers.
+    decode_container = partial(_decode_union, [_delegating_decoder(member) for member in members])
+    return _delegate_to(partial(_decode_by_shape, decode_container, _msgspec_decoder(kind)))
+
+
+def _decode_by_shape(decode_container: Decode, decode_scalar: Decode, payload: bytes) -> Any:
+    if payload.startswith((b"{", b"[")):
+        return decode_container(payload)
+    return decode_scalar(payload)
 
 
 def _needs_pydantic(kind: Any) -> bool:

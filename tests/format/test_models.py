@@ -4,7 +4,7 @@ import base64
 import enum
 import itertools
 import json
-from collections.abc import Sequence
+from collections.abc import MutableSequence, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -588,6 +588,12 @@ def test_a_decimal_that_is_stored_as_a_number_keeps_its_digits():
     assert (str(trade.price), trade.extra, other) == (price, 1.5, Decimal("1.5"))
     assert message_of(payload).json(tuple[Trade, Any]) == (trade, 1.5)
     assert message_of(payload).json(list[Trade | float] | dict[str, Any]) == [trade, 1.5]
+    assert message_of(payload).json(MutableSequence[Trade | float]) == [trade, 1.5]
+
+
+def test_a_dataclass_in_a_union_leaves_the_other_members_to_msgspec():
+    assert repr(message_of(b"[5]").json(list[Photo | float | int])) == "[5]"
+    assert message_of(b'{"data":""}').json(Photo | Any) == {"data": ""}
 
 
 def test_classes_with_the_same_field_names_keep_their_own_aliases():
