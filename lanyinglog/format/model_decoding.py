@@ -280,7 +280,7 @@ def _decode_union(members: Sequence[Decode], payload: bytes) -> Any:
             continue
         try:
             written = as_written(value)
-        except (ValueError, TypeError):  # such as bytes that are not text, which pydantic can't write
+        except (ValueError, TypeError, AttributeError):  # pydantic can't write binary bytes, or a field that is unset
             candidates.append((0, value))
             continue
         # msgspec leaves a dataclass's default in its class, and then does not write it.

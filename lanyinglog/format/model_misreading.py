@@ -94,6 +94,8 @@ def _agree(written: object, document: object, aliases: AliasKeys) -> bool:
         return all(_agree(written[key], document[key], aliases) for key in written.keys() & document.keys())
     if isinstance(written, list) and isinstance(document, list) and len(written) == len(document):
         return all(_agree(ours, theirs, aliases) for ours, theirs in zip(written, document, strict=True))
+    if isinstance(written, str) and isinstance(document, int | float):  # another program's `Decimal`
+        return True
     return written == document
 
 

@@ -581,6 +581,7 @@ def test_a_decimal_that_is_stored_as_a_number_keeps_its_digits():
     class Trade:
         price: Decimal
         extra: Any = Field(None)
+        venue: str = Field("", alias="venueId")
 
     price = "0.12345678901234567890"
     payload = f'[{{"price":{price},"extra":1.5}},1.5]'.encode()
