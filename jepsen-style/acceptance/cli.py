@@ -111,11 +111,15 @@ EXCLUSIVE = frozenset(
 """The checks that measure speed or saturate the machine. They never run beside another one."""
 FULL_ONLY = frozenset(
     {
+        # These take minutes at any size.
+        "rolling_upgrade",
         "rollback",
         "operator_mistakes",  # CI tries such mistakes in the simulator
+        "recovery",
+        "takeover",
+        "tea_shop",
+        "production",
         "years",
-        "flash_sale",
-        "row_expiry",
         "edge_failover",
         "log_retention",
         "slow_links",
@@ -124,10 +128,18 @@ FULL_ONLY = frozenset(
         "outbox_postgresql",
         "outbox_mariadb",
         "outbox_sqlite",
+        "archive",
+        "systemd",
+        # These measure speed.
+        "throughput",
+        "zone_latency",
+        "flash_sale",
+        "row_expiry",
+        "archive_speed",
+        "archive_distance",
     }
-    | {"archive", "archive_speed", "archive_distance", "systemd"}
 )
-"""``--quick`` leaves these out unless they are named, because they take long at any size."""
+"""``--quick`` leaves these out unless they are named, so that CI also ends in time on a slow machine."""
 QUICK_JOBS = 3
 """The other checks spend most of their time waiting for elections and timeouts."""
 VALID, VIOLATION, UNKNOWN = 0, 1, 2
@@ -174,7 +186,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="checks to run [all]")
-    parser.add_argument("--quick", action="store_true", help="do less work: about twenty minutes in all")
+    parser.add_argument("--quick", action="store_true", help="do less work: about ten minutes in all")
     parser.add_argument("--omitted", action="store_true", help="run only the checks that --quick alone leaves out")
     parser.add_argument("--jobs", type=int, metavar="N", help=f"checks that run at a time [1; --quick: {QUICK_JOBS}]")
     parser.add_argument("--lines", type=Path, metavar="FILE", help="publish the lines of this file, not synthetic ones")

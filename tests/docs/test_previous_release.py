@@ -59,7 +59,7 @@ def is_unchanged(subject):
 )
 def test_the_programs_of_the_previous_release_still_work(release, subject):
     if is_unchanged(subject):
-        assert tiers.tier_of(ROOT / f"tests/docs/test_{subject}.py") == tiers.SLOW
+        assert tiers.tier_of(ROOT / f"tests/docs/test_{subject}.py") in (tiers.SLOW, tiers.WEEKLY)
         return
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "TESTS_NOTES"))}
     command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={release.parent / subject}"]

@@ -19,7 +19,6 @@ _PATHS = {
     QUICK: ("format/", "machine/", "raft/", "text/", "wire/"),
     SLOW: (
         # These start real nodes.
-        "benchmarks/",
         "cli/",
         "client/test_conditions.py",
         "client/test_java.py",
@@ -41,7 +40,6 @@ _PATHS = {
         "client/test_connection_reuse.py",
         "client/test_direct_send.py",
         "client/test_failover.py",
-        "client/test_failover_table.py",
         "client/test_faulty_servers.py",
         "client/test_merged_gets.py",
         "client/test_sequencer.py",
@@ -90,9 +88,18 @@ _PATHS = {
         "test_runner.py",
         "wire/test_fuzz.py",
     ),
-    WEEKLY: (  # exhaustive tables, of whose subjects CI runs other tests and a check
+    WEEKLY: (
+        # These are exhaustive tables, of whose subjects CI runs other tests.
+        "cli/test_silent_node.py",
         "cli/test_takeover_steps.py",
+        "client/test_failover_table.py",
         "log/test_freeing_space.py",
+        # These spend minutes in other people's programs.
+        "docs/test_any_backend.py",
+        "docs/test_web_applications.py",
+        "web/test_push_peers.py",
+        # These test the tools that measure.
+        "benchmarks/",
     ),
     DEFAULT: (  # the exceptions within slow directories
         "docs/test_engine.py",
