@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from functools import partial
 from itertools import chain, repeat
@@ -94,8 +95,9 @@ def _agree(written: object, document: object, aliases: AliasKeys) -> bool:
         return all(_agree(written[key], document[key], aliases) for key in written.keys() & document.keys())
     if isinstance(written, list) and isinstance(document, list) and len(written) == len(document):
         return all(_agree(ours, theirs, aliases) for ours, theirs in zip(written, document, strict=True))
-    if isinstance(written, str) and isinstance(document, int | float):  # another program's `Decimal`
-        return True
+    if isinstance(written, str) and isinstance(document, int | float) and not isinstance(document, bool):
+        with suppress(ValueError, OverflowError):  # another program may store a `Decimal` as a number
+            return float(written) == float(document)
     return written == document
 
 

@@ -5,7 +5,7 @@ import enum
 import itertools
 import json
 from collections.abc import MutableSequence, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
@@ -590,6 +590,25 @@ def test_a_decimal_that_is_stored_as_a_number_keeps_its_digits():
     assert message_of(payload).json(tuple[Trade, Any]) == (trade, 1.5)
     assert message_of(payload).json(list[Trade | float] | dict[str, Any]) == [trade, 1.5]
     assert message_of(payload).json(MutableSequence[Trade | float]) == [trade, 1.5]
+
+
+def test_an_aliased_number_is_not_replaced_by_a_default_that_is_written_as_text():
+    @pydantic.dataclasses.dataclass
+    class Trade:
+        order_id: int | str = Field("", alias="orderId")
+        price: Decimal = Field(Decimal(0), alias="unitPrice")
+
+    assert read_back([Trade(orderId=42)], list[Trade]) == [Trade(orderId=42)]
+    assert message_of(b'[{"unitPrice":19.99}]').json(list[Trade])[0].price == Decimal("19.99")
+
+
+def test_a_union_takes_a_dataclass_that_cannot_be_written():
+    @pydantic.dataclasses.dataclass
+    class Lazy:
+        count: int = Field(0)
+        total: int = field(init=False, repr=False)
+
+    assert message_of(b'[{"count":1}]').json(Lazy | list[Lazy])[0].count == 1
 
 
 def test_a_dataclass_in_a_union_leaves_the_other_members_to_msgspec():
