@@ -55,6 +55,7 @@ def is_unchanged(subject):
         "any_backend",
         "wake_receiver",
         "web_applications",
+        "react",
     ],
 )
 def test_the_programs_of_the_previous_release_still_work(release, subject):
