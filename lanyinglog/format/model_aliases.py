@@ -19,30 +19,27 @@ from typing import Any, NamedTuple
 
 from lanyinglog.format.models import MASK, to_builtins
 
-AliasKeys = dict[frozenset[str], set[str]]
-"""Maps the keys that a class writes to those under which its fields are read or written, other than their names."""
-_Schema = dict[str, Any]
-_Path = tuple[str | int, ...]
+Schema = dict[str, Any]
+KeyPath = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 _SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
 _INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
 NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
 """The keys of a schema whose values describe no part of the type."""
-_MISMATCH = 1_000
+MISMATCH = 1_000
 """The distance of an unknown key, a wrong tag or a wrong shape. An absent field that has a default counts 1."""
 
 
-class _AliasedField(NamedTuple):
+class AliasedField(NamedTuple):
     name: str
     written: str
-    read: list[_Path]
-    schema: _Schema
+    read: list[KeyPath]
+    schema: Schema
     validation_changes_default: bool
-    is_excluded: bool
 
 
-class _Renamed(NamedTuple):
+class Renamed(NamedTuple):
     """``distance`` says how badly the value fits its schema, and so selects the member of a union."""
 
     value: Any
@@ -52,50 +49,31 @@ class _Renamed(NamedTuple):
 class AliasMap:
     """The aliases of one type, and of all types in it."""
 
-    def __init__(self, schema: _Schema) -> None:
-        self._schema = schema
-        self.definitions: dict[str, _Schema] = {}
-        self.fields: dict[int, list[_AliasedField]] = {}
+    def __init__(self, schema: Schema) -> None:
+        self.schema = schema
+        self.definitions: dict[str, Schema] = {}
+        self.fields: dict[int, list[AliasedField]] = {}
         """By the id of an object's schema."""
-        self._dataclass_fields: dict[type, list[_AliasedField]] = {}
         self.ignoring_extras: set[int] = set()
         self._unread_keys: set[bytes] = set()
+        self._alias_keys: set[bytes] = set()
         self._collect(schema, {})
+
+    def may_be_used_in(self, payload: bytes) -> bool:
+        """A quick test that saves the walk. ``payload`` must have no needless escapes, as msgspec writes it."""
+        return any(key in payload for key in self._alias_keys)
 
     def rename(self, payload: bytes, *, takes_names: bool = True) -> bytes:
         """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
         if not any(key in payload for key in self._unread_keys):
             return payload
         document = json.loads(payload)
-        renamed = _Renaming(self, takes_names).walk(document, self._schema).value
+        renamed = Renaming(self, takes_names).walk(document, self.schema).value
         if renamed == document:
             return payload
         return json.dumps(renamed).encode()
 
-    def alias_keys(self) -> AliasKeys:
-        by_class: AliasKeys = {}
-        for fields in self.fields.values():
-            written = frozenset(field.written for field in fields if not field.is_excluded)
-            keys = by_class.setdefault(written, set())
-            for field in fields:
-                read = {str(path[0]) for path in field.read}
-                keys |= {field.written, *read} - {field.name}
-        return by_class
-
-    def under_names(self, document: dict[str, Any], dataclass: type) -> dict[str, Any]:
-        """``document`` with the aliased fields of ``dataclass`` also under their names, where those are free."""
-        fields = self._dataclass_fields.get(dataclass, [])
-        names = {field.name for field in fields}
-        named = {}
-        for field in fields:
-            for path in (*field.read, (field.written,)):
-                value = _value_at(document, path)
-                if value is not _ABSENT and path[0] not in names:
-                    named[field.name] = value
-                    break
-        return named | document
-
-    def _collect(self, part: object, config: _Schema) -> None:
+    def _collect(self, part: object, config: Schema) -> None:
         if isinstance(part, list | tuple):
             for child in part:
                 self._collect(child, config)
@@ -104,7 +82,7 @@ class AliasMap:
         elif isinstance(part, dict):
             self._collect(list(part.values()), config)
 
-    def _collect_schema(self, schema: _Schema, config: _Schema) -> None:
+    def _collect_schema(self, schema: Schema, config: Schema) -> None:
         if "ref" in schema:
             self.definitions[schema["ref"]] = schema
         if schema["type"] in _OBJECTS:
@@ -116,15 +94,13 @@ class AliasMap:
                 self._unread_keys.add(f'"{key}"'.encode())
                 self._unread_keys.add(json.dumps(key).encode())
                 self._unread_keys.add(f'"{key}\\'.encode())  # in JSON that is embedded as text
+            for field in fields:
+                for path in {*field.read, (field.written,)} - {(field.name,)}:
+                    self._alias_keys.add(json.dumps(path[0], ensure_ascii=False).encode())
         self._collect([child for key, child in schema.items() if key not in NO_SCHEMAS], config)
-        if schema["type"] == "dataclass":
-            arguments = schema["schema"]
-            while "schema" in arguments:  # validators wrap them
-                arguments = arguments["schema"]
-            self._dataclass_fields[schema["cls"]] = self.fields.get(id(arguments), [])
 
 
-def _fields_of(schema: _Schema, config: _Schema) -> Iterator[_AliasedField]:
+def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
     fields = schema["fields"]
     if isinstance(fields, list):
         fields = {field["name"]: field for field in fields}
@@ -135,11 +111,10 @@ def _fields_of(schema: _Schema, config: _Schema) -> Iterator[_AliasedField]:
         if not read or config.get("validate_by_name") or config.get("populate_by_name"):
             read.append((name,))
         written = field.get("serialization_alias") or name
-        is_excluded = field.get("serialization_exclude", False)
-        yield _AliasedField(name, written, read, field["schema"], _may_change_default(field["schema"]), is_excluded)
+        yield AliasedField(name, written, read, field["schema"], _may_change_default(field["schema"]))
 
 
-def _may_change_default(schema: _Schema) -> bool:
+def _may_change_default(schema: Schema) -> bool:
     """Whether a field has a default that a validator could convert, or that its type may refuse."""
     if schema["type"] != "default":
         return False
@@ -148,7 +123,7 @@ def _may_change_default(schema: _Schema) -> bool:
     return schema.get("default", _ABSENT) is None and schema["schema"]["type"] != "nullable"
 
 
-def _paths_of(alias: Any) -> list[_Path]:
+def _paths_of(alias: Any) -> list[KeyPath]:
     if alias is None:
         return []
     if isinstance(alias, str):
@@ -158,21 +133,24 @@ def _paths_of(alias: Any) -> list[_Path]:
     return [tuple(alias)]
 
 
-class _Renaming:
+class Renaming:
     """One walk through a document, which it leaves unchanged."""
 
+    opaque: tuple[str, ...] = ("any", "function-plain")
+    """The types of schema at which the walk stops."""
+
     def __init__(self, aliases: AliasMap, takes_names: bool) -> None:
-        self._aliases = aliases
+        self.aliases = aliases
         self._takes_names = takes_names
         # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
-        self._unions: dict[tuple[int, int], _Renamed] = {}
+        self._unions: dict[tuple[int, int], Renamed] = {}
 
-    def walk(self, value: Any, schema: _Schema) -> _Renamed:
+    def walk(self, value: Any, schema: Schema) -> Renamed:
         kind = schema["type"]
-        if kind in ("any", "function-plain") or (kind == "nullable" and value is None):
-            return _Renamed(value, 0)
+        if kind in self.opaque or (kind == "nullable" and value is None):
+            return Renamed(value, 0)
         if kind == "definition-ref":
-            return self.walk(value, self._aliases.definitions[schema["schema_ref"]])
+            return self.walk(value, self.aliases.definitions[schema["schema_ref"]])
         if kind == "literal":
             tags = [getattr(tag, "value", tag) for tag in schema["expected"]]
             return _unchanged(value, fits=value in tags)
@@ -187,38 +165,41 @@ class _Renaming:
                 return self.walk(value, schema[inner])
         if isinstance(value, list):
             return self._array(value, schema)
-        if kind in _SCALARS and not self._takes_names:  # the walk that looks for foreign keys
-            return _unchanged(value, fits=isinstance(value, _SCALARS[kind]))
-        if not isinstance(value, dict):
-            return _unchanged(value, fits=kind not in _OBJECTS)
+        if not isinstance(value, dict) or (kind in _SCALARS and not self._takes_names):
+            return self._scalar(value, kind)
         if kind in _OBJECTS:
             return self._object(value, schema)
         values = self._array(list(value.values()), {"items_schema": schema.get("values_schema")})
-        return _Renamed(dict(zip(value, values.value, strict=True)), values.distance)
+        return Renamed(dict(zip(value, values.value, strict=True)), values.distance)
 
-    def _embedded_json(self, text: str, schema: _Schema) -> _Renamed:
+    def _scalar(self, value: object, kind: str) -> Renamed:
+        if kind in _SCALARS and not self._takes_names:  # the walk that looks for foreign keys
+            return _unchanged(value, fits=isinstance(value, _SCALARS[kind]))
+        return _unchanged(value, fits=kind not in _OBJECTS)
+
+    def _embedded_json(self, text: str, schema: Schema) -> Renamed:
         try:
             document = json.loads(text)
         except ValueError:
             return _unchanged(text, fits=False)
-        renamed = _Renaming(self._aliases, self._takes_names).walk(document, schema)
+        renamed = Renaming(self.aliases, self._takes_names).walk(document, schema)
         if renamed.value == document:
-            return _Renamed(text, renamed.distance)
-        return _Renamed(json.dumps(renamed.value), renamed.distance)
+            return Renamed(text, renamed.distance)
+        return Renamed(json.dumps(renamed.value), renamed.distance)
 
-    def _union(self, value: Any, schema: _Schema) -> _Renamed:
+    def _union(self, value: Any, schema: Schema) -> Renamed:
         key = id(value), id(schema)
         if key not in self._unions:
             candidates = [self.walk(value, member) for member in _members_of(schema)]
             self._unions[key] = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
         return self._unions[key]
 
-    def _array(self, items: list[Any], schema: _Schema) -> _Renamed:
+    def _array(self, items: list[Any], schema: Schema) -> Renamed:
         by_position = schema.get("items_schema") or schema.get("arguments_schema")
         if schema.get("type") == "named-tuple":
             by_position = schema["fields"]
         if not by_position:
-            return _Renamed(items, _MISMATCH * (len(items) + 1))
+            return Renamed(items, MISMATCH * (len(items) + 1))
         if isinstance(by_position, dict):
             by_position = [by_position]
         renamed = []
@@ -227,30 +208,30 @@ class _Renaming:
             if "type" not in item_schema:  # a parameter of a named tuple
                 item_schema = item_schema["schema"]
             renamed.append(self.walk(item, item_schema))
-        return _Renamed([item.value for item in renamed], sum(item.distance for item in renamed))
+        return Renamed([item.value for item in renamed], sum(item.distance for item in renamed))
 
-    def _object(self, given: dict[str, Any], schema: _Schema) -> _Renamed:
-        fields = self._aliases.fields[id(schema)]
+    def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
+        fields = self.aliases.fields[id(schema)]
         read_keys = {path[0] for field in fields for path in field.read}
         sources = self._sources(given, fields, is_dataclass=schema["type"] == "dataclass-args")
         unknown = given.keys() - {source[0] for source in sources.values()}
-        distance = _MISMATCH * len(unknown)
+        distance = MISMATCH * len(unknown)
         result = dict(given)
         moved = []
         for field in fields:
             source = sources.get(field.name)
             if source is None:
-                distance += 1 if field.schema["type"] == "default" else _MISMATCH
+                distance += 1 if field.schema["type"] == "default" else MISMATCH
                 continue
-            renamed = self.walk(_value_at(given, source), field.schema)
+            renamed = self.walk(value_at(given, source), field.schema)
             distance += renamed.distance
             if source in field.read:
-                result = _with_value(result, source, renamed.value)
+                result = with_value(result, source, renamed.value)
                 continue
             if source != (field.written,):
-                distance += _MISMATCH // 2  # another member of a union may have this key as its own
+                distance += MISMATCH // 2  # another member of a union may have this key as its own
             # The old key stays where it does no harm, because a validator of the model may look for it.
-            if source[0] in read_keys or id(schema) not in self._aliases.ignoring_extras:
+            if source[0] in read_keys or id(schema) not in self.aliases.ignoring_extras:
                 result.pop(str(source[0]), None)
             target = min(field.read, key=len)
             leads_into_another_field = len(target) > 1 and target[0] in given
@@ -261,16 +242,16 @@ class _Renaming:
                     continue
             moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):
-            if _value_at(result, target) in (_ABSENT, None):  # a path may lead into the value of another field
-                result = _with_value(result, target, value)
-        return _Renamed(result, distance)
+            if value_at(result, target) in (_ABSENT, None):  # a path may lead into the value of another field
+                result = with_value(result, target, value)
+        return Renamed(result, distance)
 
-    def _sources(self, given: dict[str, Any], fields: list[_AliasedField], *, is_dataclass: bool) -> dict[str, _Path]:
+    def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:
         """Where ``given`` has each field, by the field's name."""
-        sources: dict[str, _Path] = {}
+        sources: dict[str, KeyPath] = {}
         for field in fields:
             for path in field.read:
-                if _value_at(given, path) is not _ABSENT:
+                if value_at(given, path) is not _ABSENT:
                     sources.setdefault(field.name, path)
         written = {(field.written,) for field in fields}
         if written.issuperset(sources.values()):  # no key shows that the object is in the form that pydantic reads
@@ -292,7 +273,7 @@ class _Renaming:
         return sources
 
     def _may_be_foreign(
-        self, given: dict[str, Any], source: _Path, field: _AliasedField, *, is_as_written: bool
+        self, given: dict[str, Any], source: KeyPath, field: AliasedField, *, is_as_written: bool
     ) -> bool:
         """Whether ``source`` may mean something else than ``field``, in a document that another program has written."""
         if source in field.read:
@@ -303,7 +284,7 @@ class _Renaming:
             return False
         if not is_as_written:
             return True
-        return self.walk(given[field.name], field.schema).distance >= _MISMATCH
+        return self.walk(given[field.name], field.schema).distance >= MISMATCH
 
 
 def _is_masked(value: object) -> bool:
@@ -315,7 +296,7 @@ def _is_masked(value: object) -> bool:
     return value == MASK.decode()
 
 
-def _constant_default(schema: _Schema) -> object:
+def _constant_default(schema: Schema) -> object:
     """What pydantic gives an absent field, or `_ABSENT` unless that is always written the same."""
     factory = schema.get("default_factory")
     if factory is None:
@@ -329,7 +310,7 @@ def _constant_default(schema: _Schema) -> object:
     return _ABSENT
 
 
-def _is_default(value: object, schema: _Schema) -> bool:
+def _is_default(value: object, schema: Schema) -> bool:
     default = _constant_default(schema)
     # The model's own spelling of bytes and durations depends on its settings, so both libraries' are tried.
     for write in (partial(to_builtins, is_published=False), sys.modules["pydantic_core"].to_jsonable_python):
@@ -340,13 +321,13 @@ def _is_default(value: object, schema: _Schema) -> bool:
     return False
 
 
-def _unchanged(value: object, *, fits: bool) -> _Renamed:
+def _unchanged(value: object, *, fits: bool) -> Renamed:
     if fits:
-        return _Renamed(value, 0)
-    return _Renamed(value, _MISMATCH)
+        return Renamed(value, 0)
+    return Renamed(value, MISMATCH)
 
 
-def _members_of(union: _Schema) -> Iterator[_Schema]:
+def _members_of(union: Schema) -> Iterator[Schema]:
     choices = union["choices"]
     if isinstance(choices, dict):
         choices = choices.values()
@@ -357,7 +338,7 @@ def _members_of(union: _Schema) -> Iterator[_Schema]:
             yield choice
 
 
-def _value_at(value: Any, path: _Path) -> Any:
+def value_at(value: Any, path: KeyPath) -> Any:
     for step in path:
         if not isinstance(value, dict | list):
             return _ABSENT
@@ -368,7 +349,7 @@ def _value_at(value: Any, path: _Path) -> Any:
     return value
 
 
-def _with_forward_indexes(moved: list[tuple[_Path, Any]]) -> Iterator[tuple[_Path, Any]]:
+def _with_forward_indexes(moved: list[tuple[KeyPath, Any]]) -> Iterator[tuple[KeyPath, Any]]:
     """Places what is read from the end of a new list behind what is read from its start."""
     for path, value in moved:
         steps = list(path)
@@ -381,12 +362,12 @@ def _with_forward_indexes(moved: list[tuple[_Path, Any]]) -> Iterator[tuple[_Pat
         yield tuple(steps), value
 
 
-def _with_value(container: Any, path: _Path, value: object) -> Any:
+def with_value(container: Any, path: KeyPath, value: object) -> Any:
     """A copy of ``container`` that has ``value`` at ``path``."""
     if not path:
         return value
     step = path[0]
-    inner = _with_value(_value_at(container, (step,)), path[1:], value)
+    inner = with_value(value_at(container, (step,)), path[1:], value)
     if isinstance(step, str):
         if not isinstance(container, dict):
             container = {}

@@ -19,7 +19,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 import msgspec
 
 from lanyinglog.format.model_aliases import AliasMap
-from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, Decode, as_written, guarded
+from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, Decode, as_written, dataclass_decoder
 from lanyinglog.format.models import TYPES_MAX, is_pydantic
 
 _NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
@@ -138,8 +138,7 @@ def _delegate_to(decode: Decode) -> _Delegate:
 
 def _dataclass_delegate(kind: Any, with_pydantic: Decode) -> _Delegate:
     schema = sys.modules["pydantic"].TypeAdapter(kind).core_schema
-    with_msgspec = guarded(partial(_decode_with_msgspec, kind), schema)
-    return _delegate_to(partial(_decode_pydantic_dataclass, with_msgspec, with_pydantic))
+    return _delegate_to(dataclass_decoder(partial(_decode_with_msgspec, kind), with_pydantic, schema))
 
 
 def _with_delegates(kind: Any) -> Any:
@@ -222,13 +221,6 @@ def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any
             if as_written(value) == json.loads(payload):
                 return value
         raise
-
-
-def _decode_pydantic_dataclass(with_msgspec: Decode, with_pydantic: Decode, payload: bytes) -> Any:
-    """msgspec knows neither its aliases nor `Field`. But it runs no validator, which might refuse its own output."""
-    with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
-        return with_msgspec(payload)
-    return with_pydantic(payload)
 
 
 def _decode_with_msgspec(kind: Any, payload: bytes) -> Any:

@@ -1,42 +1,45 @@
-"""Keeps msgspec, which knows nothing of pydantic, from misreading a pydantic dataclass."""
+"""Chooses the library that reads a pydantic dataclass inside another type.
+
+Released programs rely on how msgspec reads it. msgspec also runs no validator, which might change or refuse its own
+output. So pydantic reads only what msgspec refuses, or is shown to misread.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from functools import partial
-from itertools import chain, repeat
 from typing import Any
 
-import msgspec
-
-from lanyinglog.format.model_aliases import NO_SCHEMAS, AliasKeys, AliasMap
+from lanyinglog.format.model_aliases import NO_SCHEMAS, AliasMap
+from lanyinglog.format.model_rewriting import Entry, aliased_entries, under_names, with_decimals_as_text
 from lanyinglog.format.models import to_builtins
 
 Decode = Callable[[bytes], Any]
-MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", "'serialization'", "'ser_json_")
+_SERIALIZERS = ("'serialization'", "'ser_json_")
+MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", *_SERIALIZERS)
 """Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
-_parse_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode  # a float would round a `Decimal`
 
 
-def guarded(with_msgspec: Decode, schema: Any) -> Decode:
-    """The result corrects a misreading, or raises `ValueError` for it.
-
-    Values are compared only where that is needed, because a right one may be written otherwise too, such as a set.
-    """
-    if not any(word in repr(schema) for word in MISREAD_BY_MSGSPEC):
-        return with_msgspec
+def dataclass_decoder(with_msgspec: Decode, with_pydantic: Decode, schema: Any) -> Decode:
+    words = repr(schema)
     aliases = AliasMap(schema)
+    if "'decimal'" in words:
+        with_pydantic = partial(_decode_rewritten, with_pydantic, partial(with_decimals_as_text, aliases))
+    with_names_only = partial(_decode_unless_alias_is_lost, with_msgspec, aliases)
     if _has_two_forms(schema):
-        return partial(_decode_under_names, with_msgspec, aliases)
-    return partial(_decode_and_compare, with_msgspec, aliases.alias_keys())
+        with_aliases = partial(_decode_rewritten, with_msgspec, partial(under_names, aliases))
+        return partial(_decode_with_first, [with_names_only, with_aliases, with_pydantic])
+    if any(word in words for word in _SERIALIZERS):
+        with_closest = partial(_decode_closest, with_names_only, with_pydantic)
+        return partial(_decode_with_first, [with_closest, with_pydantic])
+    return partial(_decode_with_first, [with_names_only, with_pydantic])
 
 
 def _has_two_forms(part: object) -> bool:
-    """Whether a schema has a field that msgspec and pydantic write differently: `bytes` as base64 or as text, and
-    `Json` as a value or as text. A payload does not show its form, and released programs rely on msgspec's."""
+    """Whether a schema has a field that both libraries accept, and read differently: `bytes` as base64 or as text,
+    `Json` as a value or as text, and `SkipValidation` with or without its type. A payload does not show its form."""
     if isinstance(part, list | tuple):
         return any(map(_has_two_forms, part))
     if not isinstance(part, dict):
@@ -50,66 +53,73 @@ def _has_two_forms(part: object) -> bool:
         return False
     if kind in ("bytes", "json"):
         return True
+    if kind == "any":
+        return "schema" in part.get("serialization", {})  # `SkipValidation` keeps the field's type only there
     children = [child for key, child in part.items() if key not in NO_SCHEMAS]
-    children.append(part.get("serialization"))  # `SkipValidation` keeps the field's type only there
+    children.append(part.get("serialization"))  # so does `PlainValidator`
     return _has_two_forms(children)
 
 
-def _decode_under_names(with_msgspec: Decode, aliases: AliasMap, payload: bytes) -> Any:
-    """Reads again for each level of aliases, because only a value shows which class an object has."""
+def _decode_with_first(decoders: Sequence[Decode], payload: bytes) -> Any:
+    """Returns the first value, or raises the last decoder's error."""
+    for decode in decoders[:-1]:
+        # `__post_init__` may use a `Field` in place of its default.
+        with suppress(ValueError, TypeError, AttributeError):
+            return decode(payload)
+    return decoders[-1](payload)
+
+
+def _decode_rewritten(decode: Decode, rewrite: Callable[[bytes], bytes], payload: bytes) -> Any:
+    return decode(rewrite(payload))
+
+
+def _decode_unless_alias_is_lost(with_msgspec: Decode, aliases: AliasMap, payload: bytes) -> Any:
+    """msgspec gives an aliased field its default, which is right only if the payload has just that."""
     value = with_msgspec(payload)
-    document = _parse_exactly(payload)
-    while (named := _under_names(value, document, aliases)) != document:
-        document = named
-        value = with_msgspec(msgspec.json.encode(document))
+    if not aliases.may_be_used_in(payload):
+        return value
+    document = json.loads(payload)
+    aliased = aliased_entries(aliases, document)
+    if aliased and not aliased <= _reproduced(value, document):
+        raise ValueError("an aliased field is lost")
     return value
 
 
-def _under_names(value: Any, document: Any, aliases: AliasMap) -> Any:
-    """``document``, from which ``value`` was read, with each aliased field also under its name."""
-    if is_dataclass(value) and isinstance(document, dict):
-        contents = {field.name: getattr(value, field.name, None) for field in fields(value)}
-        return aliases.under_names(_under_names(contents, document, aliases), type(value))
-    if isinstance(value, dict) and isinstance(document, dict):
-        if not all(isinstance(key, str) for key in value):  # such keys have another form in JSON, but the same order
-            value = dict(zip(document, value.values(), strict=False))
-        return {key: _under_names(value.get(key), part, aliases) for key, part in document.items()}
-    if isinstance(value, list | tuple | set | frozenset) and isinstance(document, list):
-        items = chain(value, repeat(None))  # a set may have fewer
-        return [_under_names(item, part, aliases) for part, item in zip(document, items, strict=False)]
-    return document
-
-
-def _decode_and_compare(with_msgspec: Decode, aliases: AliasKeys, payload: bytes) -> Any:
+def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, payload: bytes) -> Any:
+    """A validator may undo a serializer. Then pydantic's value is written more like the payload than msgspec's."""
     value = with_msgspec(payload)
-    if not _agree(as_written(value), json.loads(payload), aliases):
-        raise ValueError("pydantic would write another payload")
+    document = json.loads(payload)
+    reproduced = _reproduced(value, document)
+    if all((id(document), key) in reproduced for key in document):
+        return value
+    with suppress(Exception):  # a validator need not expect what another program has stored
+        validated = with_pydantic(payload)
+        if _reproduced(validated, document) > reproduced:
+            return validated
     return value
 
 
-def _agree(written: object, document: object, aliases: AliasKeys) -> bool:
-    """Whether they are equal, except for fields that only one side of an object has."""
+def _reproduced(value: object, document: object) -> set[Entry]:
+    """The entries of ``document``, at any depth, that a publish of ``value`` would have too."""
+    try:
+        written = as_written(value)
+    except (ValueError, TypeError, AttributeError):
+        return set()
+    return set(_equal_entries(written, document))
+
+
+def _equal_entries(written: Any, document: Any) -> Iterator[Entry]:
+    keys: Iterable[str | int]
     if isinstance(written, dict) and isinstance(document, dict):
-        if _may_have_lost_keys(frozenset(written), frozenset(document), aliases):
-            return False
-        return all(_agree(written[key], document[key], aliases) for key in written.keys() & document.keys())
-    if isinstance(written, list) and isinstance(document, list) and len(written) == len(document):
-        return all(_agree(ours, theirs, aliases) for ours, theirs in zip(written, document, strict=True))
-    if isinstance(written, str) and isinstance(document, int | float) and not isinstance(document, bool):
-        with suppress(ValueError, OverflowError):  # another program may store a `Decimal` as a number
-            return float(written) == float(document)
-    return written == document
-
-
-def _may_have_lost_keys(written: frozenset[str], given: frozenset[str], aliases: AliasKeys) -> bool:
-    unread = given - written
-    if not unread:
-        return False
-    if written in aliases:
-        return not unread.isdisjoint(aliases[written])
-    if written - given:  # msgspec may have read the keys of a dict otherwise
-        return True
-    return any(unread & keys for keys in aliases.values())  # a serializer has left fields out, so the class is unknown
+        keys = written.keys() & document.keys()
+    elif isinstance(written, list) and isinstance(document, list):
+        keys = range(min(len(written), len(document)))
+    else:
+        return
+    for key in keys:
+        if written[key] == document[key]:
+            yield id(document), key
+        yield from _equal_entries(written[key], document[key])
 
 
 def as_written(value: object) -> Any:

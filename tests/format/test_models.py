@@ -440,6 +440,7 @@ def test_post_init_may_link_a_child_to_its_parent():
     assert (bill.cents, bill.tags, bill.tip) == (100, [], 10)
 
 
+@pytest.mark.parametrize("extra", [Field(), Field(alias="note"), pydantic.PlainSerializer(str)])
 @pytest.mark.parametrize(
     "payload",
     [
@@ -449,7 +450,7 @@ def test_post_init_may_link_a_child_to_its_parent():
         b'[{"cents":100,"guest":" anna "}]',
     ],
 )
-def test_a_value_that_would_be_written_otherwise_changes_no_other_field(payload):
+def test_a_value_that_would_be_written_otherwise_changes_no_other_field(payload, extra):
     @pydantic.dataclasses.dataclass
     class Bill:
         cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)]
@@ -457,6 +458,7 @@ def test_a_value_that_would_be_written_otherwise_changes_no_other_field(payload)
         paid_at: datetime | None = None
         tip: Decimal = Decimal(0)
         guest: str = ""
+        remark: Annotated[str, extra] = ""
 
         def __post_init__(self):
             self.guest = self.guest.strip()
@@ -590,6 +592,59 @@ def test_a_decimal_that_is_stored_as_a_number_keeps_its_digits():
     assert message_of(payload).json(tuple[Trade, Any]) == (trade, 1.5)
     assert message_of(payload).json(list[Trade | float] | dict[str, Any]) == [trade, 1.5]
     assert message_of(payload).json(MutableSequence[Trade | float]) == [trade, 1.5]
+
+
+@pytest.mark.parametrize("alias", ["", ',"venueId":"x"'])
+@pytest.mark.parametrize("serializer", [str, "{:.2f}".format, "${}".format, lambda price: round(float(price), 2)])
+def test_a_stored_number_keeps_its_digits_beside_a_serializer_and_an_alias(serializer, alias):
+    @pydantic.dataclasses.dataclass
+    class Trade:
+        price: Annotated[Decimal, pydantic.PlainSerializer(lambda price: serializer(price))]
+        fees: list[Decimal | bool]
+        venue: str = Field("", alias="venueId")
+
+    price = "1234567890.123456789012"
+    [trade] = message_of(f'[{{"price":{price},"fees":[1.50]{alias}}}]'.encode()).json(list[Trade])
+    assert (str(trade.price), str(trade.fees[0])) == (price, "1.50")
+    assert trade.venue == ("x" if alias else "")
+
+
+def test_a_validator_of_the_raw_input_gets_a_stored_number_as_a_number():
+    @pydantic.dataclasses.dataclass
+    class Trade:
+        price: Annotated[Decimal, pydantic.BeforeValidator(lambda half: 2 * half)] = Field(alias="halfPrice")
+
+    assert message_of(b'[{"halfPrice":1.250}]').json(list[Trade])[0].price == Decimal("2.5")
+
+
+@pytest.mark.parametrize(("default", "value"), [("0", 0), ({"tea": 1}, {}), ([1, 2], [1])])
+def test_an_aliased_value_is_not_replaced_by_a_similar_default(default, value):
+    @pydantic.dataclasses.dataclass
+    class Note:
+        content: Any = Field(default_factory=lambda: default, alias="body")
+
+    assert read_back([Note(body=value)], list[Note])[0].content == value
+
+
+@pytest.mark.parametrize("has_two_forms", [False, True])
+def test_a_published_default_under_an_alias_changes_no_field(has_two_forms):
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)]
+        photo: (bytes if has_two_forms else str) | None = None
+        lines: Sequence[int] = Field((), alias="billLines")
+
+    assert read_back([Bill(5)], list[Bill]) == [Bill(5)]
+
+
+def test_a_field_without_validation_keeps_its_type_beside_an_alias():
+    @pydantic.dataclasses.dataclass
+    class Visit:
+        at: pydantic.SkipValidation[datetime]
+        guest: int = Field(0, alias="guestId")
+
+    [visit] = message_of(b'[{"at":"2027-01-05T00:00:00+00:00","guestId":7}]').json(list[Visit])
+    assert (visit.at, visit.guest) == (datetime(2027, 1, 5, tzinfo=UTC), 7)
 
 
 def test_an_aliased_number_is_not_replaced_by_a_default_that_is_written_as_text():

@@ -1,0 +1,98 @@
+"""Rewrites the JSON of a nested pydantic dataclass for the library that is to read it.
+
+msgspec reads a field only under its name, and pydantic rounds a `Decimal` that is stored as a number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from lanyinglog.format.model_aliases import (
+    MISMATCH,
+    AliasedField,
+    AliasMap,
+    KeyPath,
+    Renamed,
+    Renaming,
+    Schema,
+    value_at,
+    with_value,
+)
+
+Entry = tuple[int, str | int | None]
+"""A place in a parsed document: the id of an object or an array, and a key or an index."""
+_parse_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+
+
+def under_names(aliases: AliasMap, payload: bytes) -> bytes:
+    """``payload`` with each field under its name."""
+    return _Naming(aliases).rewrite(payload)
+
+
+def aliased_entries(aliases: AliasMap, document: object) -> set[Entry]:
+    """The fields that are not under their names. The key is `None` unless the field is also written under it."""
+    naming = _Naming(aliases)
+    naming.walk(document, aliases.schema)
+    return naming.aliased
+
+
+def with_decimals_as_text(aliases: AliasMap, payload: bytes) -> bytes:
+    return _DecimalQuoting(aliases).rewrite(payload)
+
+
+class _Rewriting(Renaming):
+    opaque: tuple[str, ...] = (*Renaming.opaque, "model")  # a model reads its own part of the payload
+
+    def __init__(self, aliases: AliasMap) -> None:
+        super().__init__(aliases, takes_names=True)
+
+    def rewrite(self, payload: bytes) -> bytes:
+        document = _parse_exactly(payload)
+        return msgspec.json.encode(self.walk(document, self.aliases.schema).value)
+
+    def _fields_in(self, given: dict[str, Any], schema: Schema) -> Iterator[tuple[AliasedField, KeyPath, Any]]:
+        """Each field that ``given`` has, with its place and its rewritten value."""
+        fields = self.aliases.fields[id(schema)]
+        sources = self._sources(given, fields, is_dataclass=True)
+        for field in fields:
+            if field.name in sources:
+                source = sources[field.name]
+                yield field, source, self.walk(value_at(given, source), field.schema).value
+
+
+class _Naming(_Rewriting):
+    def __init__(self, aliases: AliasMap) -> None:
+        super().__init__(aliases)
+        self.aliased: set[Entry] = set()
+
+    def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
+        unread = dict(given)
+        named = {}
+        for field, source, value in self._fields_in(given, schema):
+            unread.pop(str(source[0]), None)  # the key may be the name of another field
+            named[field.name] = value
+            if source == (field.name,):
+                continue
+            written_key = field.written if source == (field.written,) else None
+            self.aliased.add((id(given), written_key))
+        return Renamed(unread | named, 0)
+
+
+class _DecimalQuoting(_Rewriting):
+    opaque = (*_Rewriting.opaque, "json", "function-before", "function-wrap")  # a validator may expect the number
+
+    def _scalar(self, value: object, kind: str) -> Renamed:
+        if not isinstance(value, msgspec.Raw) or kind == "float":
+            return super()._scalar(value, kind)
+        if kind == "decimal":
+            return Renamed(bytes(value).decode(), 0)
+        return Renamed(value, MISMATCH)  # so that `int | Decimal` selects the `Decimal`
+
+    def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
+        quoted = given
+        for _, source, value in self._fields_in(given, schema):
+            quoted = with_value(quoted, source, value)
+        return Renamed(quoted, 0)
