@@ -7,13 +7,16 @@ output. So pydantic reads only what msgspec refuses, or is shown to misread.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import math
+import sys
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Any
 
-from lanyinglog.format.model_aliases import NO_SCHEMAS, AliasMap
-from lanyinglog.format.model_rewriting import Entry, aliased_entries, under_names, with_decimals_as_text
+from lanyinglog.format.model_aliases import NO_SCHEMAS, AliasMap, KeyPath
+from lanyinglog.format.model_rewriting import AliasedValue, aliased_values, under_names, with_decimals_as_text
 from lanyinglog.format.models import to_builtins
 
 Decode = Callable[[bytes], Any]
@@ -27,14 +30,14 @@ def dataclass_decoder(with_msgspec: Decode, with_pydantic: Decode, schema: Any) 
     aliases = AliasMap(schema)
     if "'decimal'" in words:
         with_pydantic = partial(_decode_rewritten, with_pydantic, partial(with_decimals_as_text, aliases))
-    with_names_only = partial(_decode_unless_alias_is_lost, with_msgspec, aliases)
     if _has_two_forms(schema):
         with_aliases = partial(_decode_rewritten, with_msgspec, partial(under_names, aliases))
-        return partial(_decode_with_first, [with_names_only, with_aliases, with_pydantic])
-    if any(word in words for word in _SERIALIZERS):
-        with_closest = partial(_decode_closest, with_names_only, with_pydantic)
-        return partial(_decode_with_first, [with_closest, with_pydantic])
-    return partial(_decode_with_first, [with_names_only, with_pydantic])
+        checked = partial(_decode_checking_aliases, with_msgspec, with_aliases, aliases)
+    else:
+        checked = partial(_decode_checking_aliases, with_msgspec, _leave_to_pydantic, aliases)
+        if any(word in words for word in _SERIALIZERS):
+            checked = partial(_decode_closest, checked, with_pydantic)
+    return partial(_decode_with_either, checked, with_pydantic)
 
 
 def _has_two_forms(part: object) -> bool:
@@ -56,70 +59,118 @@ def _has_two_forms(part: object) -> bool:
     if kind == "any":
         return "schema" in part.get("serialization", {})  # `SkipValidation` keeps the field's type only there
     children = [child for key, child in part.items() if key not in NO_SCHEMAS]
-    children.append(part.get("serialization"))  # so does `PlainValidator`
+    children.append(part.get("serialization"))  # `PlainValidator` keeps the field's type only there
     return _has_two_forms(children)
 
 
-def _decode_with_first(decoders: Sequence[Decode], payload: bytes) -> Any:
-    """Returns the first value, or raises the last decoder's error."""
-    for decode in decoders[:-1]:
-        # `__post_init__` may use a `Field` in place of its default.
-        with suppress(ValueError, TypeError, AttributeError):
-            return decode(payload)
-    return decoders[-1](payload)
+def _decode_with_either(with_msgspec: Decode, with_pydantic: Decode, payload: bytes) -> Any:
+    with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
+        return with_msgspec(payload)
+    return with_pydantic(payload)
+
+
+def _leave_to_pydantic(payload: bytes) -> Any:
+    raise ValueError("msgspec has lost an aliased field")
 
 
 def _decode_rewritten(decode: Decode, rewrite: Callable[[bytes], bytes], payload: bytes) -> Any:
     return decode(rewrite(payload))
 
 
-def _decode_unless_alias_is_lost(with_msgspec: Decode, aliases: AliasMap, payload: bytes) -> Any:
+def _decode_checking_aliases(with_msgspec: Decode, if_lost: Decode, aliases: AliasMap, payload: bytes) -> Any:
     """msgspec gives an aliased field its default, which is right only if the payload has just that."""
     value = with_msgspec(payload)
     if not aliases.may_be_used_in(payload):
         return value
     document = json.loads(payload)
-    aliased = aliased_entries(aliases, document)
-    if aliased and not aliased <= _reproduced(value, document):
-        raise ValueError("an aliased field is lost")
-    return value
+    aliased = aliased_values(aliases, document)
+    if not aliased:
+        return value
+    written_by_id = {id(stored): written for _, written, stored in _side_by_side(_try_writing(value), document)}
+    if all(_is_kept(one, written_by_id.get(id(one.owner))) for one in aliased):
+        return value
+    return if_lost(payload)
+
+
+def _is_kept(aliased: AliasedValue, written_owner: object) -> bool:
+    field = aliased.field
+    if not isinstance(written_owner, dict) or field.written not in written_owner:
+        return False
+    if field.validation_changes_default and aliased.source != (field.written,):  # it is input for the validator
+        return False
+    written = written_owner[field.written]
+    if isinstance(field.schema.get("default"), Decimal):  # another program may store it as a number
+        with suppress(InvalidOperation):
+            return Decimal(str(written)) == Decimal(str(aliased.stored))
+    return bool(written == aliased.stored)
 
 
 def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, payload: bytes) -> Any:
-    """A validator may undo a serializer. Then pydantic's value is written more like the payload than msgspec's."""
+    """A validator may undo a serializer. Then pydantic's value, written again, is closer to the payload somewhere, and
+    nowhere farther from it than msgspec's."""
     value = with_msgspec(payload)
     document = json.loads(payload)
-    reproduced = _reproduced(value, document)
-    if all((id(document), key) in reproduced for key in document):
+    written = _try_writing(value)
+    if all(_agrees(ours, stored) for _, ours, stored in _side_by_side(written, document)):
         return value
-    with suppress(Exception):  # a validator need not expect what another program has stored
+    try:
         validated = with_pydantic(payload)
-        if _reproduced(validated, document) > reproduced:
-            return validated
+    except Exception:  # a validator need not expect what another program has stored
+        return value
+    of_msgspec = _distances(written, document)
+    of_pydantic = _distances(_try_writing(validated), document)
+    places = of_msgspec.keys() & of_pydantic.keys()
+    is_closer = any(of_pydantic[place] < of_msgspec[place] for place in places)
+    is_farther = any(of_pydantic[place] > of_msgspec[place] for place in places)
+    if is_closer and not is_farther:
+        return validated
     return value
 
 
-def _reproduced(value: object, document: object) -> set[Entry]:
-    """The entries of ``document``, at any depth, that a publish of ``value`` would have too."""
+def _agrees(written: Any, stored: Any) -> bool:
+    if isinstance(written, dict) and isinstance(stored, dict) and written.keys() <= stored.keys():
+        return True  # the producer's class may have more fields
+    return _distance(written, stored) == 0
+
+
+def _distances(written: object, document: object) -> dict[KeyPath, float]:
+    return {place: _distance(ours, stored) for place, ours, stored in _side_by_side(written, document)}
+
+
+def _distance(written: Any, stored: Any) -> float:
+    """Of a container only the shape counts, because its items have distances of their own."""
+    if isinstance(written, dict) and isinstance(stored, dict):
+        return len(stored.keys() - written.keys())
+    if isinstance(written, list) and isinstance(stored, list):
+        return abs(len(written) - len(stored))
+    if written == stored:
+        return 0
     try:
-        written = as_written(value)
-    except (ValueError, TypeError, AttributeError):
-        return set()
-    return set(_equal_entries(written, document))
+        difference = abs(float(written) - float(stored))  # a conversion of units may round, or give text
+    except (ValueError, TypeError, OverflowError):
+        return math.inf
+    if isinstance(stored, str):
+        return max(difference, sys.float_info.min)  # "07" is not "7"
+    return difference
 
 
-def _equal_entries(written: Any, document: Any) -> Iterator[Entry]:
-    keys: Iterable[str | int]
-    if isinstance(written, dict) and isinstance(document, dict):
-        keys = written.keys() & document.keys()
-    elif isinstance(written, list) and isinstance(document, list):
-        keys = range(min(len(written), len(document)))
-    else:
-        return
+def _side_by_side(written: Any, stored: Any, place: KeyPath = ()) -> Iterator[tuple[KeyPath, Any, Any]]:
+    """Each place that two documents have, with what each has there."""
+    yield place, written, stored
+    keys: Iterable[str | int] = ()
+    if isinstance(written, dict) and isinstance(stored, dict):
+        keys = written.keys() & stored.keys()
+    elif isinstance(written, list) and isinstance(stored, list):
+        keys = range(min(len(written), len(stored)))
     for key in keys:
-        if written[key] == document[key]:
-            yield id(document), key
-        yield from _equal_entries(written[key], document[key])
+        yield from _side_by_side(written[key], stored[key], (*place, key))
+
+
+def _try_writing(value: object) -> Any:
+    """`None` if a serializer fails, which may rely on a validator."""
+    with suppress(ValueError, TypeError, AttributeError):
+        return as_written(value)
+    return None
 
 
 def as_written(value: object) -> Any:

@@ -6,7 +6,7 @@ msgspec reads a field only under its name, and pydantic rounds a `Decimal` that 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -22,9 +22,16 @@ from lanyinglog.format.model_aliases import (
     with_value,
 )
 
-Entry = tuple[int, str | int | None]
-"""A place in a parsed document: the id of an object or an array, and a key or an index."""
 _parse_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+
+
+class AliasedValue(NamedTuple):
+    """What the JSON object ``owner`` has for ``field``, at another place than the field's name."""
+
+    owner: dict[str, Any]
+    field: AliasedField
+    source: KeyPath
+    stored: Any
 
 
 def under_names(aliases: AliasMap, payload: bytes) -> bytes:
@@ -32,8 +39,7 @@ def under_names(aliases: AliasMap, payload: bytes) -> bytes:
     return _Naming(aliases).rewrite(payload)
 
 
-def aliased_entries(aliases: AliasMap, document: object) -> set[Entry]:
-    """The fields that are not under their names. The key is `None` unless the field is also written under it."""
+def aliased_values(aliases: AliasMap, document: object) -> list[AliasedValue]:
     naming = _Naming(aliases)
     naming.walk(document, aliases.schema)
     return naming.aliased
@@ -44,6 +50,8 @@ def with_decimals_as_text(aliases: AliasMap, payload: bytes) -> bytes:
 
 
 class _Rewriting(Renaming):
+    """Every object has the distance 0, because msgspec reads a union only if the members differ in their shapes."""
+
     opaque: tuple[str, ...] = (*Renaming.opaque, "model")  # a model reads its own part of the payload
 
     def __init__(self, aliases: AliasMap) -> None:
@@ -56,7 +64,7 @@ class _Rewriting(Renaming):
     def _fields_in(self, given: dict[str, Any], schema: Schema) -> Iterator[tuple[AliasedField, KeyPath, Any]]:
         """Each field that ``given`` has, with its place and its rewritten value."""
         fields = self.aliases.fields[id(schema)]
-        sources = self._sources(given, fields, is_dataclass=True)
+        sources = self._sources(given, fields, is_dataclass=True)  # msgspec reads a `TypedDict` by names too
         for field in fields:
             if field.name in sources:
                 source = sources[field.name]
@@ -66,7 +74,7 @@ class _Rewriting(Renaming):
 class _Naming(_Rewriting):
     def __init__(self, aliases: AliasMap) -> None:
         super().__init__(aliases)
-        self.aliased: set[Entry] = set()
+        self.aliased: list[AliasedValue] = []
 
     def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
         unread = dict(given)
@@ -74,10 +82,8 @@ class _Naming(_Rewriting):
         for field, source, value in self._fields_in(given, schema):
             unread.pop(str(source[0]), None)  # the key may be the name of another field
             named[field.name] = value
-            if source == (field.name,):
-                continue
-            written_key = field.written if source == (field.written,) else None
-            self.aliased.add((id(given), written_key))
+            if source != (field.name,):
+                self.aliased.append(AliasedValue(given, field, source, value_at(given, source)))
         return Renamed(unread | named, 0)
 
 
@@ -85,7 +91,7 @@ class _DecimalQuoting(_Rewriting):
     opaque = (*_Rewriting.opaque, "json", "function-before", "function-wrap")  # a validator may expect the number
 
     def _scalar(self, value: object, kind: str) -> Renamed:
-        if not isinstance(value, msgspec.Raw) or kind == "float":
+        if not isinstance(value, msgspec.Raw) or kind in ("float", "str"):  # in a union, `str` would take the text
             return super()._scalar(value, kind)
         if kind == "decimal":
             return Renamed(bytes(value).decode(), 0)

@@ -14,6 +14,7 @@ import msgspec
 import pydantic
 import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field
+from typing_extensions import TypedDict
 
 import lanyinglog
 from lanyinglog.format.content import JSON, TEXT, encode_payload
@@ -635,6 +636,76 @@ def test_a_published_default_under_an_alias_changes_no_field(has_two_forms):
         lines: Sequence[int] = Field((), alias="billLines")
 
     assert read_back([Bill(5)], list[Bill]) == [Bill(5)]
+
+
+def test_a_required_alias_leaves_published_bytes_and_json_to_pydantic():
+    @pydantic.dataclasses.dataclass
+    class Upload:
+        file_name: Annotated[str, Field(alias="fileName")]
+        data: bytes
+        details: pydantic.Json[Any]
+
+    uploads = [Upload(fileName="a", data=b"test", details='{"tea":1}')]
+    assert read_back(uploads, list[Upload]) == uploads
+
+
+@pytest.mark.parametrize("kind", [float, Decimal])
+def test_a_validator_undoes_a_serializer_for_every_stored_number(kind):
+    @pydantic.dataclasses.dataclass
+    class Share:
+        ratio: Annotated[
+            kind,
+            pydantic.AfterValidator(lambda percent: round(percent / 100, 2)),
+            pydantic.PlainSerializer(lambda ratio: 100 * ratio),
+        ]
+
+    payload = json.dumps([{"ratio": percent} for percent in (50, 7, 29, 57.2)]).encode()
+    assert [float(share.ratio) for share in message_of(payload).json(list[Share])] == [0.5, 0.07, 0.29, 0.57]
+
+
+@pytest.mark.parametrize("stored", ['"feeAmount":0', '"feeAmount":"0"', '"Note":null'])
+def test_a_stored_default_under_an_alias_changes_no_other_field(stored):
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)]
+        fee: Decimal = Field(Decimal("0.00"), alias="feeAmount")
+        note: str | None = Field(None, validation_alias="Note")
+
+    assert message_of(f'[{{"cents":500,{stored}}}]'.encode()).json(list[Bill])[0].cents == 500
+
+
+def test_an_unknown_key_does_not_run_post_init_again():
+    built = []
+
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        lines: Sequence[int]
+
+        def __post_init__(self):
+            built.append(self.lines)
+
+    message_of(b'[{"lines":[1],"added":1}]').json(list[Bill])
+    assert built == [[1]]
+
+
+def test_a_key_that_only_msgspec_reads_is_kept_beside_a_serializer():
+    class Sizes(TypedDict, total=False):
+        cups: Annotated[int, Field(alias="cupCount")]
+
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        sizes: Sizes
+        cents: Annotated[int, pydantic.PlainSerializer(str)]
+
+    assert message_of(b'[{"sizes":{"cups":1},"cents":5}]').json(list[Bill])[0].sizes == {"cups": 1}
+
+
+def test_a_stored_number_stays_a_decimal_in_a_union_with_text():
+    @pydantic.dataclasses.dataclass
+    class Reading:
+        value: str | Decimal = Field(alias="V")
+
+    assert message_of(b'[{"V":1.5}]').json(list[Reading])[0].value == Decimal("1.5")
 
 
 def test_a_field_without_validation_keeps_its_type_beside_an_alias():
