@@ -1022,6 +1022,20 @@ async def test_an_anonymous_client_uses_only_the_quota_of_its_own_address() -> N
         assert [(await asked(address, one))[0] for one in sent] == [200, 429, 200]
 
 
+async def test_a_batch_of_too_many_runs_is_refused_before_it_costs_any_quota() -> None:
+    service = MemoryLogService()
+    alternating = [{"topic": "ab"[number % 2], "payload": "x"} for number in range(1_025)]
+    at_the_limit = [alternating[0], *alternating[:-1]]
+    async with served(service, is_open=False) as address:
+        rule = {"public": "certificate", "publish": ["a", "b"], "messages_s": 1}
+        await service.commit(KIND_ACCESS, encode_access("set", "anyone", rule))
+        status, document = await asked(address, request("POST /v1/messages", json.dumps(alternating).encode()))
+        assert (status, document["error"]) == (400, "bad_batch")
+        assert "1025 runs" in document["detail"]
+        status, document = await asked(address, request("POST /v1/messages", json.dumps(at_the_limit).encode()))
+        assert (status, document["acknowledged"]) == (200, 1_025)
+
+
 @pytest.mark.parametrize(
     ("hops", "forwarded", "statuses"),
     [

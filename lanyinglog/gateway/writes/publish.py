@@ -15,7 +15,7 @@ from datetime import datetime
 from functools import partial
 from http import HTTPStatus
 from itertools import groupby
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 import trio
@@ -27,7 +27,7 @@ from lanyinglog.client.conditions import RelayedCondition
 from lanyinglog.client.delayed import When
 from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, Conflict, Forbidden, LanyingError, NoLeader, Outcome
-from lanyinglog.format.batch import MESSAGE_BYTES_MAX, pack_headers
+from lanyinglog.format.batch import MESSAGE_BYTES_MAX, RUNS_MAX, check_run_count, pack_headers
 from lanyinglog.format.conditions import Condition, Requirement
 from lanyinglog.format.json_lines import from_line, utc_time
 from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
@@ -44,6 +44,7 @@ from lanyinglog.gateway.writes import batch_json
 from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.idempotent import IdempotentPublisher, size_of
 from lanyinglog.gateway.writes.trace_context import Item, context_of, traced
+from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.text.text_files import is_blank
 from lanyinglog.wire.groups import DELAY_S_MAX
 
@@ -184,6 +185,7 @@ async def store_items(
 ) -> dict[str, Any]:
     """Stores one batch, if the user may, and returns the fields of the response. ``began`` is by `time.monotonic`."""
     with writing(request, items, conditions):
+        await yield_if_spent()  # checking a large batch takes about as long as encoding it
         write = Write(
             items=traced(items, context_of(request.headers)),
             timeout=request.values[TIMEOUT.name],
@@ -207,6 +209,8 @@ def writing(request: Request, items: Sequence[Item], conditions: Sequence[Requir
 
     Nothing checks the rights later, because the internal client has all of them.
     """
+    if len(items) > RUNS_MAX:  # first, because the rights and the encoding cost time for each topic
+        check_run_count(sum(1 for _ in groupby(items, itemgetter(0))))
     topics = [item[0] for item in items if not isinstance(item, Change)]
     changes = [item for item in items if isinstance(item, Change)]
     check_write(request.live_rights, topics, _in_runs(changes), conditions)
