@@ -21,7 +21,7 @@ import trio
 
 from lanyinglog.errors import BadRequest, LanyingError, NoLeader, Trimmed
 from lanyinglog.format.results import Page
-from lanyinglog.format.rooms import ROOMS_TABLE, ROOMS_TOPIC, MembershipKey, role_in, user_prefix
+from lanyinglog.format.rooms import BY_ROOM, ROOMS_TABLE, ROOMS_TOPIC, MembershipKey, role_in, user_prefix
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import PAGE_ROWS_MAX, KeySet, keyed_messages
 from lanyinglog.format.topics import topic_token
@@ -40,6 +40,7 @@ AT_ONCE_MAX = 4_096
 LOADS_MAX = 4
 """Users who are loaded at a time, so that a mass reconnect leaves the disk and the link to other reads."""
 _PAGE_BYTES = 256 << 10
+_BY_ROOM = BY_ROOM.encode()
 _Change = tuple[int, str, bytes]  # seq, room, value
 _token_of = lru_cache(maxsize=16_384)(topic_token)  # also lets the members of a room share one string
 
@@ -228,6 +229,8 @@ class Memberships:
     def _apply(self, page: Page) -> None:
         changed: dict[UserRooms, None] = {}
         for message in (keyed for item in page.items for keyed in keyed_messages(item)):
+            if message.key.startswith(_BY_ROOM):  # half of the rows, which need no parsing
+                continue
             seq, key = message.source.first_seq + message.at, MembershipKey.parse(message.key)
             if seq > self._through and key is not None and key.is_by_user and key.user in self._users:
                 rooms = self._users[key.user]

@@ -13,7 +13,8 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate, islice, pairwise
+from io import BytesIO
+from itertools import islice
 from typing import Any, NamedTuple, overload
 
 from lanyinglog.errors import BadBatch, BadRequest
@@ -257,10 +258,11 @@ def split_run(table: str, encoded: bytes, start: int, stop: int, count: int) -> 
         raise BadBatch(f"a message to table {table} needs a key")
     if max(key_lengths) > KEY_BYTES_MAX:
         raise BadBatch(f"a row's key has {max(key_lengths)} bytes; at most {KEY_BYTES_MAX} are allowed")
-    ends = list(accumulate(lengths, initial=1 + 4 * len(lengths)))
-    if ends[-1] != len(body):
-        raise BadBatch(f"a run's columns add up to {ends[-1]} bytes, its body has {len(body)}")
-    parts = [body[low:high] for low, high in pairwise(ends)]
+    values_at = 1 + 4 * len(lengths)
+    end = values_at + sum(lengths)
+    if end != len(body):
+        raise BadBatch(f"a run's columns add up to {end} bytes, its body has {len(body)}")
+    parts = list(map(BytesIO(body[values_at:]).read, lengths))  # much faster than a slice for each
     if body[0] & COLUMN_HEADERS:
         headers = parts[2 * count :]
     else:
