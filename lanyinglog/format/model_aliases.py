@@ -23,7 +23,7 @@ Schema = dict[str, Any]
 KeyPath = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
-_SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
+SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
 _INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
 NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
 """The keys of a schema whose values describe no part of the type."""
@@ -165,7 +165,7 @@ class Renaming:
                 return self.walk(value, schema[inner])
         if isinstance(value, list):
             return self._array(value, schema)
-        if not isinstance(value, dict) or (kind in _SCALARS and not self._takes_names):
+        if not isinstance(value, dict) or (kind in SCALARS and not self._takes_names):
             return self._scalar(value, kind)
         if kind in _OBJECTS:
             return self._object(value, schema)
@@ -173,8 +173,8 @@ class Renaming:
         return Renamed(dict(zip(value, values.value, strict=True)), values.distance)
 
     def _scalar(self, value: object, kind: str) -> Renamed:
-        if kind in _SCALARS and not self._takes_names:  # the walk that looks for foreign keys
-            return _unchanged(value, fits=isinstance(value, _SCALARS[kind]))
+        if kind in SCALARS and not self._takes_names:  # the walk that looks for foreign keys
+            return _unchanged(value, fits=isinstance(value, SCALARS[kind]))
         return _unchanged(value, fits=kind not in _OBJECTS)
 
     def _embedded_json(self, text: str, schema: Schema) -> Renamed:

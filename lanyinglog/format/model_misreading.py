@@ -1,7 +1,7 @@
 """Chooses the library that reads a pydantic dataclass inside another type.
 
-Released programs rely on how msgspec reads it. msgspec also runs no validator, which might change or refuse its own
-output. So pydantic reads only what msgspec refuses, or is shown to misread.
+Released programs rely on how msgspec reads it. msgspec also runs no validator, and a validator may change or refuse a
+value that it has already converted. So pydantic reads only what msgspec refuses, or is shown to misread.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Any
 
-from lanyinglog.format.model_aliases import NO_SCHEMAS, AliasMap, KeyPath
+from lanyinglog.format.model_aliases import NO_SCHEMAS, SCALARS, AliasMap, KeyPath
 from lanyinglog.format.model_rewriting import AliasedValue, aliased_values, under_names, with_decimals_as_text
 from lanyinglog.format.models import to_builtins
 
@@ -57,7 +57,8 @@ def _has_two_forms(part: object) -> bool:
     if kind in ("bytes", "json"):
         return True
     if kind == "any":
-        return "schema" in part.get("serialization", {})  # `SkipValidation` keeps the field's type only there
+        skipped = part.get("serialization", {}).get("schema")  # `SkipValidation` keeps the field's type only there
+        return skipped is not None and skipped["type"] not in SCALARS
     children = [child for key, child in part.items() if key not in NO_SCHEMAS]
     children.append(part.get("serialization"))  # `PlainValidator` keeps the field's type only there
     return _has_two_forms(children)
@@ -70,6 +71,7 @@ def _decode_with_either(with_msgspec: Decode, with_pydantic: Decode, payload: by
 
 
 def _leave_to_pydantic(payload: bytes) -> Any:
+    """`_decode_with_either` catches the error."""
     raise ValueError("msgspec has lost an aliased field")
 
 
@@ -93,6 +95,7 @@ def _decode_checking_aliases(with_msgspec: Decode, if_lost: Decode, aliases: Ali
 
 
 def _is_kept(aliased: AliasedValue, written_owner: object) -> bool:
+    """Whether the stored value is the default that msgspec has given the field, as ``written_owner`` shows it."""
     field = aliased.field
     if not isinstance(written_owner, dict) or field.written not in written_owner:
         return False
@@ -128,8 +131,9 @@ def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, payload: bytes)
 
 
 def _agrees(written: Any, stored: Any) -> bool:
+    """Further keys have a distance, but are no reason to read again: the producer's class may have more fields."""
     if isinstance(written, dict) and isinstance(stored, dict) and written.keys() <= stored.keys():
-        return True  # the producer's class may have more fields
+        return True
     return _distance(written, stored) == 0
 
 
@@ -145,13 +149,18 @@ def _distance(written: Any, stored: Any) -> float:
         return abs(len(written) - len(stored))
     if written == stored:
         return 0
-    try:
-        difference = abs(float(written) - float(stored))  # a conversion of units may round, or give text
-    except (ValueError, TypeError, OverflowError):
-        return math.inf
+    difference = _difference(written, stored)
     if isinstance(stored, str):
         return max(difference, sys.float_info.min)  # "07" is not "7"
     return difference
+
+
+def _difference(written: Any, stored: Any) -> float:
+    with suppress(ValueError, TypeError, OverflowError):
+        return abs(float(written) - float(stored))  # a conversion of units may round, or give text
+    if isinstance(written, str) and isinstance(stored, str):
+        return abs(len(written) - len(stored))  # encrypted text differs each time, and grows if it is encrypted twice
+    return math.inf
 
 
 def _side_by_side(written: Any, stored: Any, place: KeyPath = ()) -> Iterator[tuple[KeyPath, Any, Any]]:

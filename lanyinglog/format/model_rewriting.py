@@ -50,8 +50,6 @@ def with_decimals_as_text(aliases: AliasMap, payload: bytes) -> bytes:
 
 
 class _Rewriting(Renaming):
-    """Every object has the distance 0, because msgspec reads a union only if the members differ in their shapes."""
-
     opaque: tuple[str, ...] = (*Renaming.opaque, "model")  # a model reads its own part of the payload
 
     def __init__(self, aliases: AliasMap) -> None:
@@ -61,27 +59,36 @@ class _Rewriting(Renaming):
         document = _parse_exactly(payload)
         return msgspec.json.encode(self.walk(document, self.aliases.schema).value)
 
-    def _fields_in(self, given: dict[str, Any], schema: Schema) -> Iterator[tuple[AliasedField, KeyPath, Any]]:
+    def _fields_in(self, given: dict[str, Any], schema: Schema) -> Iterator[tuple[AliasedField, KeyPath, Renamed]]:
         """Each field that ``given`` has, with its place and its rewritten value."""
         fields = self.aliases.fields[id(schema)]
         sources = self._sources(given, fields, is_dataclass=True)  # msgspec reads a `TypedDict` by names too
         for field in fields:
             if field.name in sources:
                 source = sources[field.name]
-                yield field, source, self.walk(value_at(given, source), field.schema).value
+                yield field, source, self.walk(value_at(given, source), field.schema)
 
 
 class _Naming(_Rewriting):
+    """Every object has the distance 0, because msgspec reads a union only if the members differ in their shapes."""
+
     def __init__(self, aliases: AliasMap) -> None:
         super().__init__(aliases)
         self.aliased: list[AliasedValue] = []
 
+    def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:
+        names = {field.name for field in fields}
+        pydantic_keys = {key for field in fields for key in (field.written, field.read[0][0])}
+        if given.keys() <= names and given.keys() - pydantic_keys:  # msgspec has written it, so no key is an alias
+            return {name: (name,) for name in given}
+        return super()._sources(given, fields, is_dataclass=is_dataclass)
+
     def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
         unread = dict(given)
         named = {}
-        for field, source, value in self._fields_in(given, schema):
+        for field, source, renamed in self._fields_in(given, schema):
             unread.pop(str(source[0]), None)  # the key may be the name of another field
-            named[field.name] = value
+            named[field.name] = renamed.value
             if source != (field.name,):
                 self.aliased.append(AliasedValue(given, field, source, value_at(given, source)))
         return Renamed(unread | named, 0)
@@ -99,6 +106,10 @@ class _DecimalQuoting(_Rewriting):
 
     def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
         quoted = given
-        for _, source, value in self._fields_in(given, schema):
-            quoted = with_value(quoted, source, value)
-        return Renamed(quoted, 0)
+        unknown = set(given)
+        distance = 0
+        for _, source, renamed in self._fields_in(given, schema):
+            quoted = with_value(quoted, source, renamed.value)
+            unknown.discard(str(source[0]))
+            distance += renamed.distance
+        return Renamed(quoted, distance + MISMATCH * len(unknown))

@@ -700,6 +700,54 @@ def test_a_key_that_only_msgspec_reads_is_kept_beside_a_serializer():
     assert message_of(b'[{"sizes":{"cups":1},"cents":5}]').json(list[Bill])[0].sizes == {"cups": 1}
 
 
+def test_a_validator_undoes_a_serializer_whose_output_differs_each_time():
+    nonces = itertools.count(100)
+
+    @pydantic.dataclasses.dataclass
+    class Pupil:
+        name: Annotated[
+            str,
+            pydantic.BeforeValidator(lambda text: text.split(":", 1)[-1]),
+            pydantic.PlainSerializer(lambda name: f"{next(nonces)}:{name}"),
+        ]
+        age: pydantic.SkipValidation[int] = 0
+
+    assert read_back([Pupil("anna")], list[Pupil]) == [Pupil("anna")]
+
+
+@pytest.mark.parametrize("payload", [b'[{"id":1,"external":2}]', b'[{"_id":1,"id":2}]'])
+@pytest.mark.parametrize("kind", [bytes, str])
+def test_other_keys_tell_whether_a_key_is_a_name_or_an_alias(payload, kind):
+    @pydantic.dataclasses.dataclass
+    class Record:
+        id: Annotated[int, Field(alias="_id")] = 0
+        external: Annotated[int, Field(alias="id")] = 0
+        photo: kind | None = None
+
+    [record] = message_of(payload).json(list[Record])
+    assert (record.id, record.external) == (1, 2)
+
+
+def test_only_the_decimals_of_the_tagged_member_get_their_stored_digits():
+    @pydantic.dataclasses.dataclass
+    class Cash:
+        kind: Literal["cash"]
+        amount: Decimal
+
+    @pydantic.dataclasses.dataclass
+    class Voucher:
+        kind: Literal["voucher"]
+        amount: Any
+        fee: Decimal
+
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        paid: Cash | Voucher = Field(discriminator="kind")
+
+    [bill] = message_of(b'[{"paid":{"kind":"voucher","amount":1.5,"fee":2.50}}]').json(list[Bill])
+    assert (bill.paid.amount, str(bill.paid.fee)) == (1.5, "2.50")
+
+
 def test_a_stored_number_stays_a_decimal_in_a_union_with_text():
     @pydantic.dataclasses.dataclass
     class Reading:

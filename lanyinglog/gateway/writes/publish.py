@@ -185,7 +185,7 @@ async def store_items(
 ) -> dict[str, Any]:
     """Stores one batch, if the user may, and returns the fields of the response. ``began`` is by `time.monotonic`."""
     with writing(request, items, conditions):
-        await yield_if_spent()  # checking a large batch takes about as long as encoding it
+        await yield_if_spent()  # checking and encoding a large batch must not add up in one pass of the loop
         write = Write(
             items=traced(items, context_of(request.headers)),
             timeout=request.values[TIMEOUT.name],
