@@ -58,21 +58,28 @@ def _has_two_forms(part: object) -> bool:
         return True
     if kind == "any":
         skipped = part.get("serialization", {}).get("schema")  # `SkipValidation` keeps the field's type only there
-        return skipped is not None and skipped["type"] not in SCALARS
+        return skipped is not None and skipped["type"] not in SCALARS  # JSON has those types itself
     children = [child for key, child in part.items() if key not in NO_SCHEMAS]
     children.append(part.get("serialization"))  # `PlainValidator` keeps the field's type only there
     return _has_two_forms(children)
 
 
 def _decode_with_either(with_msgspec: Decode, with_pydantic: Decode, payload: bytes) -> Any:
-    with suppress(ValueError, TypeError, AttributeError):  # `__post_init__` may use a `Field` in place of its default
+    try:
         return with_msgspec(payload)
-    return with_pydantic(payload)
+    except (ValueError, TypeError, AttributeError) as error:  # `__post_init__` may use a `Field` for its default
+        refusal = error
+    try:
+        return with_pydantic(payload)
+    except ValueError:
+        raise
+    except Exception as failure:  # a validator may fail in any way on a payload that is invalid
+        raise refusal from failure
 
 
 def _leave_to_pydantic(payload: bytes) -> Any:
-    """`_decode_with_either` catches the error."""
-    raise ValueError("msgspec has lost an aliased field")
+    """`_decode_with_either` catches the error, and shows it only if a validator fails."""
+    raise ValueError("its aliased fields need pydantic, but a validator has failed")
 
 
 def _decode_rewritten(decode: Decode, rewrite: Callable[[bytes], bytes], payload: bytes) -> Any:
@@ -125,7 +132,8 @@ def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, payload: bytes)
     places = of_msgspec.keys() & of_pydantic.keys()
     is_closer = any(of_pydantic[place] < of_msgspec[place] for place in places)
     is_farther = any(of_pydantic[place] > of_msgspec[place] for place in places)
-    if is_closer and not is_farther:
+    is_written_at_random = _try_writing(value) != written  # as by encryption, so that no value can be closer
+    if (is_closer or is_written_at_random) and not is_farther:
         return validated
     return value
 
@@ -149,18 +157,13 @@ def _distance(written: Any, stored: Any) -> float:
         return abs(len(written) - len(stored))
     if written == stored:
         return 0
-    difference = _difference(written, stored)
+    try:
+        difference = abs(float(written) - float(stored))  # a conversion of units may round, or give text
+    except (ValueError, TypeError, OverflowError):
+        return math.inf
     if isinstance(stored, str):
         return max(difference, sys.float_info.min)  # "07" is not "7"
     return difference
-
-
-def _difference(written: Any, stored: Any) -> float:
-    with suppress(ValueError, TypeError, OverflowError):
-        return abs(float(written) - float(stored))  # a conversion of units may round, or give text
-    if isinstance(written, str) and isinstance(stored, str):
-        return abs(len(written) - len(stored))  # encrypted text differs each time, and grows if it is encrypted twice
-    return math.inf
 
 
 def _side_by_side(written: Any, stored: Any, place: KeyPath = ()) -> Iterator[tuple[KeyPath, Any, Any]]:
@@ -170,6 +173,8 @@ def _side_by_side(written: Any, stored: Any, place: KeyPath = ()) -> Iterator[tu
     if isinstance(written, dict) and isinstance(stored, dict):
         keys = written.keys() & stored.keys()
     elif isinstance(written, list) and isinstance(stored, list):
+        if sorted(map(repr, written)) == sorted(map(repr, stored)):  # a set is written in any order
+            written = stored
         keys = range(min(len(written), len(stored)))
     for key in keys:
         yield from _side_by_side(written[key], stored[key], (*place, key))

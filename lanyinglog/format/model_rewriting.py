@@ -77,11 +77,13 @@ class _Naming(_Rewriting):
         self.aliased: list[AliasedValue] = []
 
     def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:
-        names = {field.name for field in fields}
-        pydantic_keys = {key for field in fields for key in (field.written, field.read[0][0])}
-        if given.keys() <= names and given.keys() - pydantic_keys:  # msgspec has written it, so no key is an alias
-            return {name: (name,) for name in given}
-        return super()._sources(given, fields, is_dataclass=is_dataclass)
+        """A key may be one field's name and another's alias. It is a name if the object has other plain names."""
+        sources = super()._sources(given, fields, is_dataclass=is_dataclass)
+        by_name: dict[str, KeyPath] = {field.name: (field.name,) for field in fields if field.name in given}
+        preferred_keys = {key for field in fields for key in (field.written, field.read[0][0])}
+        if by_name.keys() <= preferred_keys:
+            return sources
+        return by_name | {name: source for name, source in sources.items() if source not in by_name.values()}
 
     def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
         unread = dict(given)
@@ -112,4 +114,4 @@ class _DecimalQuoting(_Rewriting):
             quoted = with_value(quoted, source, renamed.value)
             unknown.discard(str(source[0]))
             distance += renamed.distance
-        return Renamed(quoted, distance + MISMATCH * len(unknown))
+        return Renamed(quoted, distance + len(unknown))  # a wrong tag weighs more than any unknown keys

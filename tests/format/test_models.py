@@ -715,7 +715,7 @@ def test_a_validator_undoes_a_serializer_whose_output_differs_each_time():
     assert read_back([Pupil("anna")], list[Pupil]) == [Pupil("anna")]
 
 
-@pytest.mark.parametrize("payload", [b'[{"id":1,"external":2}]', b'[{"_id":1,"id":2}]'])
+@pytest.mark.parametrize("payload", [b'[{"id":1,"external":2,"added":3}]', b'[{"_id":1,"id":2}]'])
 @pytest.mark.parametrize("kind", [bytes, str])
 def test_other_keys_tell_whether_a_key_is_a_name_or_an_alias(payload, kind):
     @pydantic.dataclasses.dataclass
@@ -746,6 +746,52 @@ def test_only_the_decimals_of_the_tagged_member_get_their_stored_digits():
 
     [bill] = message_of(b'[{"paid":{"kind":"voucher","amount":1.5,"fee":2.50}}]').json(list[Bill])
     assert (bill.paid.amount, str(bill.paid.fee)) == (1.5, "2.50")
+
+
+def test_a_validator_undoes_the_serializer_of_a_set_in_any_order():
+    tag = Annotated[
+        int, pydantic.BeforeValidator(lambda code: code - 100), pydantic.PlainSerializer(lambda tag: tag + 100)
+    ]
+
+    @pydantic.dataclasses.dataclass
+    class Ticket:
+        tags: set[tag]
+
+    for codes in itertools.permutations([101, 201, 302]):
+        assert message_of(json.dumps([{"tags": codes}]).encode()).json(list[Ticket])[0].tags == {1, 101, 202}
+
+
+def test_a_validator_does_not_run_because_it_would_restore_the_length_of_a_text():
+    @pydantic.dataclasses.dataclass
+    class Contact:
+        phone: Annotated[
+            str,
+            pydantic.AfterValidator(lambda number: "+49" + number),
+            pydantic.PlainSerializer(lambda number: number.replace(" ", "")),
+        ]
+
+    assert message_of(b'[{"phone":"+49 30 123 456"}]').json(list[Contact])[0].phone == "+49 30 123 456"
+
+
+def test_an_invalid_payload_is_a_value_error_although_a_validator_fails_on_it():
+    @pydantic.dataclasses.dataclass
+    class Guest:
+        name: Annotated[str, pydantic.BeforeValidator(lambda name: name.strip())]
+        visits: int = Field(0)
+
+    with pytest.raises(ValueError, match="Expected `str`, got `null`"):
+        message_of(b'[{"name":null}]').json(list[Guest])
+
+
+def test_a_path_into_another_field_is_read_beside_a_plain_name():
+    @pydantic.dataclasses.dataclass
+    class Visit:
+        guest: dict
+        guest_id: int = Field(0, alias="guestId")
+        city: str = Field("", validation_alias=AliasPath("guest", "city"))
+
+    [visit] = message_of(b'[{"guest":{"city":"Hefei"},"guest_id":1}]').json(list[Visit])
+    assert (visit.guest_id, visit.city) == (1, "Hefei")
 
 
 def test_a_stored_number_stays_a_decimal_in_a_union_with_text():
