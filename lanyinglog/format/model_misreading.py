@@ -7,15 +7,14 @@ value that it has already converted. So pydantic reads only what msgspec refuses
 from __future__ import annotations
 
 import json
-import math
-import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Any
 
-from lanyinglog.format.model_aliases import NO_SCHEMAS, SCALARS, AliasMap, KeyPath
+from lanyinglog.format.model_aliases import NO_SCHEMAS, SCALARS, AliasMap
+from lanyinglog.format.model_distance import StoredDocument, side_by_side
 from lanyinglog.format.model_rewriting import AliasedValue, aliased_values, under_names, with_decimals_as_text
 from lanyinglog.format.models import to_builtins
 
@@ -36,7 +35,8 @@ def dataclass_decoder(with_msgspec: Decode, with_pydantic: Decode, schema: Any) 
     else:
         checked = partial(_decode_checking_aliases, with_msgspec, _leave_to_pydantic, aliases)
         if any(word in words for word in _SERIALIZERS):
-            checked = partial(_decode_closest, checked, with_pydantic)
+            has_sets = "'set'" in words or "'frozenset'" in words
+            checked = partial(_decode_closest, checked, with_pydantic, has_sets)
     return partial(_decode_with_either, checked, with_pydantic)
 
 
@@ -68,18 +68,18 @@ def _decode_with_either(with_msgspec: Decode, with_pydantic: Decode, payload: by
     try:
         return with_msgspec(payload)
     except (ValueError, TypeError, AttributeError) as error:  # `__post_init__` may use a `Field` for its default
-        refusal = error
+        refusal = str(error)
     try:
         return with_pydantic(payload)
     except ValueError:
         raise
     except Exception as failure:  # a validator may fail in any way on a payload that is invalid
-        raise refusal from failure
+        raise ValueError(f"{refusal}; a validator has failed with {failure!r}") from failure
 
 
 def _leave_to_pydantic(payload: bytes) -> Any:
     """`_decode_with_either` catches the error, and shows it only if a validator fails."""
-    raise ValueError("its aliased fields need pydantic, but a validator has failed")
+    raise ValueError("only pydantic reads its aliased fields")
 
 
 def _decode_rewritten(decode: Decode, rewrite: Callable[[bytes], bytes], payload: bytes) -> Any:
@@ -95,7 +95,7 @@ def _decode_checking_aliases(with_msgspec: Decode, if_lost: Decode, aliases: Ali
     aliased = aliased_values(aliases, document)
     if not aliased:
         return value
-    written_by_id = {id(stored): written for _, written, stored in _side_by_side(_try_writing(value), document)}
+    written_by_id = {id(stored): written for _, written, stored in side_by_side(_try_writing(value), document)}
     if all(_is_kept(one, written_by_id.get(id(one.owner))) for one in aliased):
         return value
     return if_lost(payload)
@@ -115,69 +115,21 @@ def _is_kept(aliased: AliasedValue, written_owner: object) -> bool:
     return bool(written == aliased.stored)
 
 
-def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, payload: bytes) -> Any:
-    """A validator may undo a serializer. Then pydantic's value, written again, is closer to the payload somewhere, and
-    nowhere farther from it than msgspec's."""
+def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, has_sets: bool, payload: bytes) -> Any:
+    """A validator may undo a serializer. Then pydantic's value, written again, is closer to the payload."""
     value = with_msgspec(payload)
-    document = json.loads(payload)
+    stored = StoredDocument(json.loads(payload), has_sets)
     written = _try_writing(value)
-    if all(_agrees(ours, stored) for _, ours, stored in _side_by_side(written, document)):
+    if stored.agrees_with(written):
         return value
     try:
         validated = with_pydantic(payload)
     except Exception:  # a validator need not expect what another program has stored
         return value
-    of_msgspec = _distances(written, document)
-    of_pydantic = _distances(_try_writing(validated), document)
-    places = of_msgspec.keys() & of_pydantic.keys()
-    is_closer = any(of_pydantic[place] < of_msgspec[place] for place in places)
-    is_farther = any(of_pydantic[place] > of_msgspec[place] for place in places)
-    is_written_at_random = _try_writing(value) != written  # as by encryption, so that no value can be closer
-    if (is_closer or is_written_at_random) and not is_farther:
+    varying = {place for place, first, second in side_by_side(written, _try_writing(value)) if first != second}
+    if stored.is_closer(_try_writing(validated), than=written, varying=varying):
         return validated
     return value
-
-
-def _agrees(written: Any, stored: Any) -> bool:
-    """Further keys have a distance, but are no reason to read again: the producer's class may have more fields."""
-    if isinstance(written, dict) and isinstance(stored, dict) and written.keys() <= stored.keys():
-        return True
-    return _distance(written, stored) == 0
-
-
-def _distances(written: object, document: object) -> dict[KeyPath, float]:
-    return {place: _distance(ours, stored) for place, ours, stored in _side_by_side(written, document)}
-
-
-def _distance(written: Any, stored: Any) -> float:
-    """Of a container only the shape counts, because its items have distances of their own."""
-    if isinstance(written, dict) and isinstance(stored, dict):
-        return len(stored.keys() - written.keys())
-    if isinstance(written, list) and isinstance(stored, list):
-        return abs(len(written) - len(stored))
-    if written == stored:
-        return 0
-    try:
-        difference = abs(float(written) - float(stored))  # a conversion of units may round, or give text
-    except (ValueError, TypeError, OverflowError):
-        return math.inf
-    if isinstance(stored, str):
-        return max(difference, sys.float_info.min)  # "07" is not "7"
-    return difference
-
-
-def _side_by_side(written: Any, stored: Any, place: KeyPath = ()) -> Iterator[tuple[KeyPath, Any, Any]]:
-    """Each place that two documents have, with what each has there."""
-    yield place, written, stored
-    keys: Iterable[str | int] = ()
-    if isinstance(written, dict) and isinstance(stored, dict):
-        keys = written.keys() & stored.keys()
-    elif isinstance(written, list) and isinstance(stored, list):
-        if sorted(map(repr, written)) == sorted(map(repr, stored)):  # a set is written in any order
-            written = stored
-        keys = range(min(len(written), len(stored)))
-    for key in keys:
-        yield from _side_by_side(written[key], stored[key], (*place, key))
 
 
 def _try_writing(value: object) -> Any:

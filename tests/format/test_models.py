@@ -794,6 +794,30 @@ def test_a_path_into_another_field_is_read_beside_a_plain_name():
     assert (visit.guest_id, visit.city) == (1, "Hefei")
 
 
+def test_a_validator_that_does_not_decrypt_leaves_encrypted_text_alone():
+    nonces = itertools.count(100)
+
+    @pydantic.dataclasses.dataclass
+    class Pupil:
+        email: Annotated[
+            str, pydantic.AfterValidator(str.lower), pydantic.PlainSerializer(lambda email: f"KEY{next(nonces)}{email}")
+        ]
+
+    assert read_back([Pupil("anna")], list[Pupil])[0].email == "KEY100anna"
+
+
+def test_a_validator_undoes_a_serializer_that_reorders_a_tuple():
+    def swapped(pair):
+        return pair[1], pair[0]
+
+    @pydantic.dataclasses.dataclass
+    class Shop:
+        at: Annotated[tuple[float, float], pydantic.AfterValidator(swapped), pydantic.PlainSerializer(swapped)]
+
+    shops = [Shop((52.5, 13.4))]
+    assert read_back(shops, list[Shop]) == shops
+
+
 def test_a_stored_number_stays_a_decimal_in_a_union_with_text():
     @pydantic.dataclasses.dataclass
     class Reading:
