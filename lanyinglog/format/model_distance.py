@@ -18,24 +18,22 @@ class StoredDocument(NamedTuple):
     def agrees_with(self, written: object) -> bool:
         return all(_agrees(ours, stored) for _, ours, stored in side_by_side(written, self.document, self.has_sets))
 
-    def is_closer(self, written: object, *, than: object, varying: set[KeyPath]) -> bool:
-        """Whether ``written`` is closer somewhere, and nowhere farther. At the places ``varying`` only a text's length
-        counts: encrypted text differs each time, but grows if it is encrypted twice."""
-        ours = self._distances(written, varying)
-        theirs = self._distances(than, varying)
+    def is_closer(self, written: object, *, than: object) -> bool:
+        """Whether ``written`` is closer somewhere, and nowhere farther.
+
+        Text that differs is never closer than other text. Its length would take a validator that damages encrypted
+        text for one that decrypts it.
+        """
+        ours = self._distances(written)
+        theirs = self._distances(than)
         places = ours.keys() & theirs.keys()
         if any(ours[place] > theirs[place] for place in places):
             return False
         return any(ours[place] < theirs[place] for place in places)
 
-    def _distances(self, written: object, varying: set[KeyPath]) -> dict[KeyPath, float]:
-        distances: dict[KeyPath, float] = {}
-        for place, ours, stored in side_by_side(written, self.document, self.has_sets):
-            if place in varying and isinstance(ours, str) and isinstance(stored, str):
-                distances[place] = abs(len(ours) - len(stored))
-            else:
-                distances[place] = _distance(ours, stored)
-        return distances
+    def _distances(self, written: object) -> dict[KeyPath, float]:
+        pairs = side_by_side(written, self.document, self.has_sets)
+        return {place: _distance(ours, stored) for place, ours, stored in pairs}
 
 
 def side_by_side(

@@ -126,8 +126,7 @@ def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, has_sets: bool,
         validated = with_pydantic(payload)
     except Exception:  # a validator need not expect what another program has stored
         return value
-    varying = {place for place, first, second in side_by_side(written, _try_writing(value)) if first != second}
-    if stored.is_closer(_try_writing(validated), than=written, varying=varying):
+    if stored.is_closer(_try_writing(validated), than=written):
         return validated
     return value
 

@@ -700,7 +700,7 @@ def test_a_key_that_only_msgspec_reads_is_kept_beside_a_serializer():
     assert message_of(b'[{"sizes":{"cups":1},"cents":5}]').json(list[Bill])[0].sizes == {"cups": 1}
 
 
-def test_a_validator_undoes_a_serializer_whose_output_differs_each_time():
+def test_a_root_model_undoes_a_serializer_whose_output_differs_each_time():
     nonces = itertools.count(100)
 
     @pydantic.dataclasses.dataclass
@@ -710,9 +710,8 @@ def test_a_validator_undoes_a_serializer_whose_output_differs_each_time():
             pydantic.BeforeValidator(lambda text: text.split(":", 1)[-1]),
             pydantic.PlainSerializer(lambda name: f"{next(nonces)}:{name}"),
         ]
-        age: pydantic.SkipValidation[int] = 0
 
-    assert read_back([Pupil("anna")], list[Pupil]) == [Pupil("anna")]
+    assert read_back([Pupil("anna")], pydantic.RootModel[list[Pupil]]).root == [Pupil("anna")]
 
 
 @pytest.mark.parametrize("payload", [b'[{"id":1,"external":2,"added":3}]', b'[{"_id":1,"id":2}]'])
@@ -794,13 +793,14 @@ def test_a_path_into_another_field_is_read_beside_a_plain_name():
     assert (visit.guest_id, visit.city) == (1, "Hefei")
 
 
-def test_a_validator_that_does_not_decrypt_leaves_encrypted_text_alone():
+@pytest.mark.parametrize("validator", [str.lower, lambda text: text[-4:]])
+def test_a_validator_that_does_not_decrypt_leaves_encrypted_text_alone(validator):
     nonces = itertools.count(100)
 
     @pydantic.dataclasses.dataclass
     class Pupil:
         email: Annotated[
-            str, pydantic.AfterValidator(str.lower), pydantic.PlainSerializer(lambda email: f"KEY{next(nonces)}{email}")
+            str, pydantic.AfterValidator(validator), pydantic.PlainSerializer(lambda email: f"KEY{next(nonces)}{email}")
         ]
 
     assert read_back([Pupil("anna")], list[Pupil])[0].email == "KEY100anna"
@@ -813,6 +813,7 @@ def test_a_validator_undoes_a_serializer_that_reorders_a_tuple():
     @pydantic.dataclasses.dataclass
     class Shop:
         at: Annotated[tuple[float, float], pydantic.AfterValidator(swapped), pydantic.PlainSerializer(swapped)]
+        floor: pydantic.SkipValidation[int] = 0
 
     shops = [Shop((52.5, 13.4))]
     assert read_back(shops, list[Shop]) == shops
