@@ -186,6 +186,8 @@ def _decode_by_shape(decode_container: Decode, decode_scalar: Decode, payload: b
 
 def _needs_pydantic(kind: Any) -> bool:
     """Whether it has what msgspec reads otherwise: `Field`, an alias, bytes, a serializer or a time limit."""
+    with suppress(sys.modules["pydantic"].PydanticUserError):  # msgspec may know a name that pydantic does not
+        _ = kind.__pydantic_validator__.validate_json  # completes a deferred class, which has no schema before
     if any(_is_field_info(field.default) for field in kind.__dataclass_fields__.values()):
         return True
     schema = repr(kind.__pydantic_core_schema__)

@@ -819,6 +819,16 @@ def test_a_validator_undoes_a_serializer_that_reorders_a_tuple():
     assert read_back(shops, list[Shop]) == shops
 
 
+@pytest.mark.parametrize("field_spec", [Field(), Field(alias="userId")])
+def test_a_deferred_dataclass_is_read_like_any_other(field_spec):
+    @pydantic.dataclasses.dataclass(config=pydantic.ConfigDict(defer_build=True))
+    class Visit:
+        user_id: Annotated[int, field_spec] = 0
+
+    payload = json.dumps([{field_spec.alias or "user_id": 2}]).encode()
+    assert message_of(payload).json(list[Visit])[0].user_id == 2
+
+
 def test_a_stored_number_stays_a_decimal_in_a_union_with_text():
     @pydantic.dataclasses.dataclass
     class Reading:
