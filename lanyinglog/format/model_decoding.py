@@ -136,20 +136,28 @@ def _delegate_to(decode: Decode) -> _Delegate:
     return _Delegate("Delegate", (), {"decode": staticmethod(decode)})
 
 
-def _dataclass_delegate(kind: Any, with_pydantic: Decode) -> _Delegate:
-    schema = sys.modules["pydantic"].TypeAdapter(kind).core_schema
+def _dataclass_delegate(kind: Any) -> _Delegate | None:
+    """`None` unless ``kind`` is a pydantic dataclass, or a generic one with arguments, that needs pydantic."""
+    dataclass = get_origin(kind) or kind
+    if not (is_pydantic(dataclass) and is_dataclass(dataclass)):
+        return None
+    try:
+        if not _needs_pydantic(dataclass):
+            return None
+        with_pydantic = _decoder_of(kind) if kind is dataclass else _adapter_decoder(kind)
+        schema = dict(sys.modules["pydantic"].TypeAdapter(kind).core_schema)  # a deferred one is only a placeholder
+    except Exception:  # pydantic can't build the type, as with an argument that only msgspec reads
+        return None
     return _delegate_to(dataclass_decoder(partial(_decode_with_msgspec, kind), with_pydantic, schema))
 
 
 def _with_delegates(kind: Any) -> Any:
-    if is_pydantic(kind) and is_dataclass(kind) and _needs_pydantic(kind):
-        return _dataclass_delegate(kind, _decoder_of(kind))
+    delegate = _dataclass_delegate(kind)
+    if delegate is not None:
+        return delegate
     origin = get_origin(kind)
     if origin in (None, Literal):
         return kind
-    if is_pydantic(origin) and is_dataclass(origin) and _needs_pydantic(origin):
-        with suppress(sys.modules["pydantic"].PydanticUserError):  # an argument that only msgspec reads
-            return _dataclass_delegate(kind, _adapter_decoder(kind))
     has_fields = is_dataclass(origin) or hasattr(origin, "__struct_fields__")
     if has_fields and not is_pydantic(origin):  # msgspec has written the pydantic dataclasses in it
         return kind
@@ -186,8 +194,7 @@ def _decode_by_shape(decode_container: Decode, decode_scalar: Decode, payload: b
 
 def _needs_pydantic(kind: Any) -> bool:
     """Whether it has what msgspec reads otherwise: `Field`, an alias, bytes, a serializer or a time limit."""
-    with suppress(sys.modules["pydantic"].PydanticUserError):  # msgspec may know a name that pydantic does not
-        _ = kind.__pydantic_validator__.validate_json  # completes a deferred class, which has no schema before
+    _ = kind.__pydantic_validator__.validate_json  # completes a deferred class, which has no schema before
     if any(_is_field_info(field.default) for field in kind.__dataclass_fields__.values()):
         return True
     schema = repr(kind.__pydantic_core_schema__)

@@ -829,6 +829,16 @@ def test_a_deferred_dataclass_is_read_like_any_other(field_spec):
     assert message_of(payload).json(list[Visit])[0].user_id == 2
 
 
+def test_msgspec_reads_a_deferred_dataclass_that_pydantic_cannot_build():
+    @pydantic.dataclasses.dataclass(config=pydantic.ConfigDict(defer_build=True))
+    class Shop:
+        stock: Stock
+        floors: int = Field(1)
+
+    [shop] = message_of(b'[{"stock":{"cupsLeft":3},"floors":2}]').json(list[Shop])
+    assert (shop.stock, shop.floors) == (Stock(3), 2)
+
+
 def test_a_stored_number_stays_a_decimal_in_a_union_with_text():
     @pydantic.dataclasses.dataclass
     class Reading:
