@@ -11,6 +11,7 @@ is meant.
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -60,8 +61,12 @@ class AliasMap:
         self._collect(schema, {})
 
     def may_be_used_in(self, payload: bytes) -> bool:
-        """A quick test that saves the walk. ``payload`` must have no needless escapes, as msgspec writes it."""
+        """A quick test that saves the walk."""
         return any(key in payload for key in self._alias_keys)
+
+    def means_absent(self, stored: object, field: AliasedField) -> bool:
+        """Whether ``stored`` is a null that stands for the default, as Go writes one for an empty list."""
+        return stored is None and field.schema["type"] == "default" and not self._allows_none(field.schema)
 
     def rename(self, payload: bytes, *, takes_names: bool = True) -> bytes:
         """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
@@ -72,6 +77,22 @@ class AliasMap:
         if renamed == document:
             return payload
         return json.dumps(renamed).encode()
+
+    def _allows_none(self, schema: Schema) -> bool:
+        kind = schema["type"]
+        if kind == "definition-ref":
+            return self._allows_none(self.definitions[schema["schema_ref"]])
+        if kind in ("nullable", "none", "any"):
+            return True
+        if kind == "literal":
+            return None in _values_of(schema["expected"])
+        if kind == "enum":
+            return None in _values_of(schema["members"])
+        if kind == "function-plain":  # `PlainValidator` keeps the field's type only in its serializer
+            schema = schema.get("serialization", {})
+        if "choices" in schema:
+            return any(map(self._allows_none, _members_of(schema)))
+        return any(self._allows_none(schema[inner]) for inner in _INNER_SCHEMAS if isinstance(schema.get(inner), dict))
 
     def _collect(self, part: object, config: Schema) -> None:
         if isinstance(part, list | tuple):
@@ -91,13 +112,20 @@ class AliasMap:
                 self.ignoring_extras.add(id(schema))
             unread = [key for field in fields for key in (field.written, field.name) if (key,) not in field.read]
             for key in unread:
-                self._unread_keys.add(f'"{key}"'.encode())
-                self._unread_keys.add(json.dumps(key).encode())
+                self._unread_keys |= _search_terms(key)
                 self._unread_keys.add(f'"{key}\\'.encode())  # in JSON that is embedded as text
             for field in fields:
                 for path in {*field.read, (field.written,)} - {(field.name,)}:
-                    self._alias_keys.add(json.dumps(path[0], ensure_ascii=False).encode())
+                    self._alias_keys |= _search_terms(str(path[0]))
         self._collect([child for key, child in schema.items() if key not in NO_SCHEMAS], config)
+
+
+def _search_terms(key: str) -> set[bytes]:
+    """JSON that has ``key`` contains one of these. Encoders differ in which other characters they escape, and how."""
+    quoted = f'"{key}"'.encode()
+    if re.fullmatch(r"[A-Za-z0-9_-]*", key):
+        return {quoted}
+    return {quoted, b"\\"}
 
 
 def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
@@ -152,8 +180,7 @@ class Renaming:
         if kind == "definition-ref":
             return self.walk(value, self.aliases.definitions[schema["schema_ref"]])
         if kind == "literal":
-            tags = [getattr(tag, "value", tag) for tag in schema["expected"]]
-            return _unchanged(value, fits=value in tags)
+            return _unchanged(value, fits=value in _values_of(schema["expected"]))
         if kind == "json" and "schema" in schema and isinstance(value, str):
             return self._embedded_json(value, schema["schema"])
         if kind == "chain":
@@ -238,7 +265,7 @@ class Renaming:
             if field.validation_changes_default and _is_masked(renamed.value):  # a mask must not become a secret
                 continue
             if field.validation_changes_default or leads_into_another_field:
-                if _is_default(renamed.value, field.schema):  # pydantic does not validate a default
+                if is_default(renamed.value, field.schema):  # pydantic does not validate a default
                     continue
             moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):
@@ -280,6 +307,8 @@ class Renaming:
             return False
         if any(path[:1] == source for path in field.read):  # it is the start of the field's own path
             return True
+        if self.aliases.means_absent(value_at(given, source), field):
+            return True
         if source != (field.name,):  # a serialization alias does not match by chance
             return False
         if not is_as_written:
@@ -310,7 +339,7 @@ def _constant_default(schema: Schema) -> object:
     return _ABSENT
 
 
-def _is_default(value: object, schema: Schema) -> bool:
+def is_default(value: object, schema: Schema) -> bool:
     default = _constant_default(schema)
     # The model's own spelling of bytes and durations depends on its settings, so both libraries' are tried.
     for write in (partial(to_builtins, is_published=False), sys.modules["pydantic_core"].to_jsonable_python):
@@ -325,6 +354,10 @@ def _unchanged(value: object, *, fits: bool) -> Renamed:
     if fits:
         return Renamed(value, 0)
     return Renamed(value, MISMATCH)
+
+
+def _values_of(constants: list[object]) -> list[object]:
+    return [getattr(constant, "value", constant) for constant in constants]  # an Enum is stored as its value
 
 
 def _members_of(union: Schema) -> Iterator[Schema]:

@@ -19,7 +19,8 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 import msgspec
 
 from lanyinglog.format.model_aliases import AliasMap
-from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, Decode, as_written, dataclass_decoder
+from lanyinglog.format.model_delegates import Decode, Delegate, decoder_with_delegates, delegate_to
+from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, as_written, dataclass_decoder
 from lanyinglog.format.models import TYPES_MAX, is_pydantic
 
 _NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
@@ -84,35 +85,9 @@ def _msgspec_decoder(kind: Any) -> Decode:
 
 def _delegating_decoder(kind: Any) -> Decode:
     delegated = _with_delegates(kind)
-    decode = _msgspec_decoder(delegated)  # also raises `TypeError` for a type that msgspec can't read
     if delegated is kind:
-        return decode
-    return partial(_decode_keeping_digits, delegated)
-
-
-def _decode_keeping_digits(kind: Any, payload: bytes) -> Any:
-    """A delegate gets its part parsed, where a float would round a `Decimal` that is stored as a number."""
-    rounded: list[float] = []  # keeps their ids in use
-    stored_by_id: dict[int, msgspec.Raw] = {}
-
-    def parse_float(text: str) -> float:
-        number = float(text)
-        if repr(number) != text:
-            rounded.append(number)
-            stored_by_id[id(number)] = msgspec.Raw(text)
-        return number
-
-    def as_stored(parsed: object) -> object:
-        if isinstance(parsed, dict):
-            return {key: as_stored(item) for key, item in parsed.items()}
-        if isinstance(parsed, list):
-            return [as_stored(item) for item in parsed]
-        return stored_by_id.get(id(parsed), parsed)
-
-    def decode_part(part: Any, parsed: object) -> Any:
-        return _decode_part(part, as_stored(parsed) if rounded else parsed)
-
-    return msgspec.json.Decoder(kind, dec_hook=decode_part, float_hook=parse_float).decode(payload)
+        return _msgspec_decoder(kind)
+    return decoder_with_delegates(delegated, _decode_part)
 
 
 def _msgspec_supports(kind: Any) -> bool:
@@ -123,20 +98,7 @@ def _msgspec_supports(kind: Any) -> bool:
     return True
 
 
-class _Delegate(type):
-    """A class that stands for a part of a type, so that msgspec leaves that part to ``decode``."""
-
-    decode: Decode
-
-    def __instancecheck__(cls, instance: object) -> bool:
-        return True  # msgspec checks the result of its hook
-
-
-def _delegate_to(decode: Decode) -> _Delegate:
-    return _Delegate("Delegate", (), {"decode": staticmethod(decode)})
-
-
-def _dataclass_delegate(kind: Any) -> _Delegate | None:
+def _dataclass_delegate(kind: Any) -> Delegate | None:
     """`None` unless ``kind`` is a pydantic dataclass, or a generic one with arguments, that needs pydantic."""
     dataclass = get_origin(kind) or kind
     if not (is_pydantic(dataclass) and is_dataclass(dataclass)):
@@ -144,11 +106,11 @@ def _dataclass_delegate(kind: Any) -> _Delegate | None:
     try:
         if not _needs_pydantic(dataclass):
             return None
-        with_pydantic = _decoder_of(kind) if kind is dataclass else _adapter_decoder(kind)
+        with_pydantic = _adapter_decoder(kind)  # the validator that a standard subclass inherits builds its base
         schema = dict(sys.modules["pydantic"].TypeAdapter(kind).core_schema)  # a deferred one is only a placeholder
     except Exception:  # pydantic can't build the type, as with an argument that only msgspec reads
         return None
-    return _delegate_to(dataclass_decoder(partial(_decode_with_msgspec, kind), with_pydantic, schema))
+    return delegate_to(dataclass_decoder(partial(_decode_with_msgspec, kind), with_pydantic, schema))
 
 
 def _with_delegates(kind: Any) -> Any:
@@ -180,16 +142,26 @@ def _union_with_delegates(kind: Any, delegated: tuple[Any, ...]) -> Any:
         if _msgspec_supports(union):
             return kind if delegated == members else union
     if not _msgspec_supports(kind):
-        return _delegate_to(partial(_decode_union, [_decoder_of(member) for member in members]))
+        return delegate_to(partial(_decode_union, [_decoder_of(member) for member in members]))
     # Released programs rely on how msgspec reads the members, and on its choice among numbers.
-    decode_container = partial(_decode_union, [_delegating_decoder(member) for member in members])
-    return _delegate_to(partial(_decode_by_shape, decode_container, _msgspec_decoder(kind)))
+    decode_container = partial(_decode_first, [_delegating_decoder(member) for member in members])
+    return delegate_to(partial(_decode_by_shape, decode_container, _msgspec_decoder(kind)))
 
 
 def _decode_by_shape(decode_container: Decode, decode_scalar: Decode, payload: bytes) -> Any:
     if payload.startswith((b"{", b"[")):
         return decode_container(payload)
     return decode_scalar(payload)
+
+
+def _decode_first(members: Sequence[Decode], payload: bytes) -> Any:
+    problems = []
+    for decode in members:
+        try:
+            return decode(payload)
+        except ValueError as error:
+            problems.append(str(error))
+    raise ValueError("; or ".join(problems))
 
 
 def _needs_pydantic(kind: Any) -> bool:
@@ -207,12 +179,9 @@ def _is_field_info(value: object) -> bool:
 
 
 def _decode_part(kind: Any, parsed: object) -> Any:
-    payload = msgspec.json.encode(parsed)  # a strict model takes a date as text only from JSON
-    if isinstance(kind, _Delegate):
-        return kind.decode(payload)
     if not is_pydantic(kind):
         raise TypeError(f"{kind!r} is no dataclass, Enum or model")
-    return _decoder_of(kind)(payload)
+    return _decoder_of(kind)(msgspec.json.encode(parsed))  # a strict model takes a date as text only from JSON
 
 
 def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any:

@@ -2,6 +2,10 @@
 
 Released programs rely on how msgspec reads it. msgspec also runs no validator, and a validator may change or refuse a
 value that it has already converted. So pydantic reads only what msgspec refuses, or is shown to misread.
+
+1. msgspec reads the stored bytes first.
+2. A check of its value neither changes that value nor fails the read. Serializers get a copy.
+3. If it has missed an aliased field, it reads again with that field under its name, so the other fields stay the same.
 """
 
 from __future__ import annotations
@@ -9,16 +13,18 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from contextlib import suppress
+from copy import deepcopy
 from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Any
 
-from lanyinglog.format.model_aliases import NO_SCHEMAS, SCALARS, AliasMap
+from lanyinglog.format.model_aliases import NO_SCHEMAS, SCALARS, AliasMap, is_default
+from lanyinglog.format.model_delegates import Decode
 from lanyinglog.format.model_distance import StoredDocument, side_by_side
 from lanyinglog.format.model_rewriting import AliasedValue, aliased_values, under_names, with_decimals_as_text
 from lanyinglog.format.models import to_builtins
 
-Decode = Callable[[bytes], Any]
+_VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 _SERIALIZERS = ("'serialization'", "'ser_json_")
 MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", *_SERIALIZERS)
 """Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
@@ -29,15 +35,35 @@ def dataclass_decoder(with_msgspec: Decode, with_pydantic: Decode, schema: Any) 
     aliases = AliasMap(schema)
     if "'decimal'" in words:
         with_pydantic = partial(_decode_rewritten, with_pydantic, partial(with_decimals_as_text, aliases))
-    if _has_two_forms(schema):
-        with_aliases = partial(_decode_rewritten, with_msgspec, partial(under_names, aliases))
-        checked = partial(_decode_checking_aliases, with_msgspec, with_aliases, aliases)
-    else:
-        checked = partial(_decode_checking_aliases, with_msgspec, _leave_to_pydantic, aliases)
-        if any(word in words for word in _SERIALIZERS):
-            has_sets = "'set'" in words or "'frozenset'" in words
-            checked = partial(_decode_closest, checked, with_pydantic, has_sets)
+    may_validate = not _has_two_forms(schema)
+    checked = partial(_decode_checking_aliases, with_msgspec, aliases, may_validate=may_validate)
+    if may_validate and _may_undo_serializer(schema):
+        has_sets = "'set'" in words or "'frozenset'" in words
+        checked = partial(_decode_closest, checked, with_pydantic, has_sets)
     return partial(_decode_with_either, checked, with_pydantic)
+
+
+def _may_undo_serializer(schema: object) -> bool:
+    words = repr(schema)
+    if "'ser_json_" in words:
+        return True
+    return "'serialization'" in words and _has_validator(schema)
+
+
+def _has_validator(part: object) -> bool:
+    """Whether pydantic would pass stored values to a function that msgspec does not call."""
+    if isinstance(part, list | tuple):
+        return any(map(_has_validator, part))
+    if not isinstance(part, dict):
+        return False
+    kind = part.get("type")
+    if not isinstance(kind, str):  # fields by their names
+        return any(map(_has_validator, part.values()))
+    if kind == "model":  # only pydantic reads it
+        return False
+    if kind in _VALIDATORS:
+        return True
+    return _has_validator([child for key, child in part.items() if key not in (*NO_SCHEMAS, "python_schema")])
 
 
 def _has_two_forms(part: object) -> bool:
@@ -77,37 +103,52 @@ def _decode_with_either(with_msgspec: Decode, with_pydantic: Decode, payload: by
         raise ValueError(f"{refusal}; a validator has failed with {failure!r}") from failure
 
 
-def _leave_to_pydantic(payload: bytes) -> Any:
-    """`_decode_with_either` catches the error, and shows it only if a validator fails."""
-    raise ValueError("only pydantic reads its aliased fields")
-
-
 def _decode_rewritten(decode: Decode, rewrite: Callable[[bytes], bytes], payload: bytes) -> Any:
     return decode(rewrite(payload))
 
 
-def _decode_checking_aliases(with_msgspec: Decode, if_lost: Decode, aliases: AliasMap, payload: bytes) -> Any:
-    """msgspec gives an aliased field its default, which is right only if the payload has just that."""
+def _decode_checking_aliases(with_msgspec: Decode, aliases: AliasMap, payload: bytes, *, may_validate: bool) -> Any:
     value = with_msgspec(payload)
+    try:
+        missed = _missed_values(value, aliases, payload)
+    except (ValueError, RecursionError):  # msgspec takes longer numbers and deeper nesting than the check
+        return value
+    if not missed:
+        return value
+    if may_validate and any(map(_is_validator_input, missed)):
+        raise ValueError("only pydantic reads its aliased fields")  # for `_decode_with_either`
+    return with_msgspec(under_names(aliases, payload))
+
+
+def _missed_values(value: object, aliases: AliasMap, payload: bytes) -> list[AliasedValue]:
+    """msgspec gives an aliased field its default, which is right only if the payload has just that."""
     if not aliases.may_be_used_in(payload):
-        return value
-    document = json.loads(payload)
-    aliased = aliased_values(aliases, document)
-    if not aliased:
-        return value
+        return []
+    document = _parse_leniently(payload)
+    found = aliased_values(aliases, document)
+    if not found:
+        return []
     written_by_id = {id(stored): written for _, written, stored in side_by_side(_try_writing(value), document)}
-    if all(_is_kept(one, written_by_id.get(id(one.owner))) for one in aliased):
-        return value
-    return if_lost(payload)
+    return [aliased for aliased in found if not _is_kept(aliased, written_by_id.get(id(aliased.owner)))]
+
+
+def _parse_leniently(payload: bytes) -> Any:
+    """msgspec does not check the text under a key that it skips."""
+    return json.loads(payload.decode(errors="replace"))
+
+
+def _is_validator_input(aliased: AliasedValue) -> bool:
+    """No publish writes a key that is only a validation alias, so no validator has seen the value there."""
+    return aliased.source != (aliased.field.written,) and _has_validator(aliased.field.schema)
 
 
 def _is_kept(aliased: AliasedValue, written_owner: object) -> bool:
     """Whether the stored value is the default that msgspec has given the field, as ``written_owner`` shows it."""
     field = aliased.field
+    if _is_validator_input(aliased):
+        return False
     if not isinstance(written_owner, dict) or field.written not in written_owner:
-        return False
-    if field.validation_changes_default and aliased.source != (field.written,):  # it is input for the validator
-        return False
+        return field.name not in aliased.owner and is_default(aliased.stored, field.schema)
     written = written_owner[field.written]
     if isinstance(field.schema.get("default"), Decimal):  # another program may store it as a number
         with suppress(InvalidOperation):
@@ -118,22 +159,20 @@ def _is_kept(aliased: AliasedValue, written_owner: object) -> bool:
 def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, has_sets: bool, payload: bytes) -> Any:
     """A validator may undo a serializer. Then pydantic's value, written again, is closer to the payload."""
     value = with_msgspec(payload)
-    stored = StoredDocument(json.loads(payload), has_sets)
-    written = _try_writing(value)
-    if stored.agrees_with(written):
-        return value
-    try:
+    with suppress(Exception):  # a validator need not expect what another program has stored
+        stored = StoredDocument(_parse_leniently(payload), has_sets)
+        written = _try_writing(value)
+        if stored.agrees_with(written):
+            return value
         validated = with_pydantic(payload)
-    except Exception:  # a validator need not expect what another program has stored
-        return value
-    if stored.is_closer(_try_writing(validated), than=written):
-        return validated
+        if stored.is_closer(_try_writing(validated), than=written):
+            return validated
     return value
 
 
 def _try_writing(value: object) -> Any:
     """`None` if a serializer fails, which may rely on a validator."""
-    with suppress(ValueError, TypeError, AttributeError):
+    with suppress(Exception):
         return as_written(value)
     return None
 
@@ -145,4 +184,6 @@ def as_written(value: object) -> Any:
     if isinstance(value, dict):
         keys = to_builtins(dict.fromkeys(value))
         return {key: as_written(item) for key, item in zip(keys, value.values(), strict=False)}
+    with suppress(Exception):  # it may hold what can't be copied, such as a lock
+        value = deepcopy(value)  # a serializer may change its argument
     return json.loads(json.dumps(to_builtins(value, is_published=False)))  # tuples become lists

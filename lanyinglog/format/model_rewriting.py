@@ -90,8 +90,11 @@ class _Naming(_Rewriting):
         named = {}
         for field, source, renamed in self._fields_in(given, schema):
             unread.pop(str(source[0]), None)  # the key may be the name of another field
+            is_aliased = source != (field.name,)
+            if is_aliased and self.aliases.means_absent(renamed.value, field):
+                continue
             named[field.name] = renamed.value
-            if source != (field.name,):
+            if is_aliased:
                 self.aliased.append(AliasedValue(given, field, source, value_at(given, source)))
         return Renamed(unread | named, 0)
 
