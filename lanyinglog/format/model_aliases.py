@@ -18,16 +18,20 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from lanyinglog.format.model_schemas import (
+    INNER_SCHEMAS,
+    NO_SCHEMAS,
+    SCALARS,
+    Schema,
+    may_write_null,
+    members_of,
+    values_of,
+)
 from lanyinglog.format.models import MASK, to_builtins
 
-Schema = dict[str, Any]
 KeyPath = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
-SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
-_INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
-NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
-"""The keys of a schema whose values describe no part of the type."""
 MISMATCH = 1_000
 """The distance of an unknown key, a wrong tag or a wrong shape. An absent field that has a default counts 1."""
 
@@ -66,7 +70,9 @@ class AliasMap:
 
     def means_absent(self, stored: object, field: AliasedField) -> bool:
         """Whether ``stored`` is a null that stands for the default, as Go writes one for an empty list."""
-        return stored is None and field.schema["type"] == "default" and not self._allows_none(field.schema)
+        if stored is not None or field.schema["type"] != "default":
+            return False
+        return not may_write_null(field.schema, self.definitions)
 
     def rename(self, payload: bytes, *, takes_names: bool = True) -> bytes:
         """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
@@ -77,22 +83,6 @@ class AliasMap:
         if renamed == document:
             return payload
         return json.dumps(renamed).encode()
-
-    def _allows_none(self, schema: Schema) -> bool:
-        kind = schema["type"]
-        if kind == "definition-ref":
-            return self._allows_none(self.definitions[schema["schema_ref"]])
-        if kind in ("nullable", "none", "any"):
-            return True
-        if kind == "literal":
-            return None in _values_of(schema["expected"])
-        if kind == "enum":
-            return None in _values_of(schema["members"])
-        if kind == "function-plain":  # `PlainValidator` keeps the field's type only in its serializer
-            schema = schema.get("serialization", {})
-        if "choices" in schema:
-            return any(map(self._allows_none, _members_of(schema)))
-        return any(self._allows_none(schema[inner]) for inner in _INNER_SCHEMAS if isinstance(schema.get(inner), dict))
 
     def _collect(self, part: object, config: Schema) -> None:
         if isinstance(part, list | tuple):
@@ -121,7 +111,7 @@ class AliasMap:
 
 
 def _search_terms(key: str) -> set[bytes]:
-    """JSON that has ``key`` contains one of these. Encoders differ in which other characters they escape, and how."""
+    """JSON that has ``key`` contains one of these. A backslash stands for all the ways to escape its characters."""
     quoted = f'"{key}"'.encode()
     if re.fullmatch(r"[A-Za-z0-9_-]*", key):
         return {quoted}
@@ -180,14 +170,14 @@ class Renaming:
         if kind == "definition-ref":
             return self.walk(value, self.aliases.definitions[schema["schema_ref"]])
         if kind == "literal":
-            return _unchanged(value, fits=value in _values_of(schema["expected"]))
+            return _unchanged(value, fits=value in values_of(schema["expected"]))
         if kind == "json" and "schema" in schema and isinstance(value, str):
             return self._embedded_json(value, schema["schema"])
         if kind == "chain":
             return self.walk(value, schema["steps"][0])
         if "choices" in schema:
             return self._union(value, schema)
-        for inner in _INNER_SCHEMAS:
+        for inner in INNER_SCHEMAS:
             if isinstance(schema.get(inner), dict):
                 return self.walk(value, schema[inner])
         if isinstance(value, list):
@@ -217,7 +207,7 @@ class Renaming:
     def _union(self, value: Any, schema: Schema) -> Renamed:
         key = id(value), id(schema)
         if key not in self._unions:
-            candidates = [self.walk(value, member) for member in _members_of(schema)]
+            candidates = [self.walk(value, member) for member in members_of(schema)]
             self._unions[key] = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
         return self._unions[key]
 
@@ -260,6 +250,9 @@ class Renaming:
             # The old key stays where it does no harm, because a validator of the model may look for it.
             if source[0] in read_keys or id(schema) not in self.aliases.ignoring_extras:
                 result.pop(str(source[0]), None)
+            if self.aliases.means_absent(renamed.value, field):
+                distance += MISMATCH // 2  # another member of a union may allow None
+                continue
             target = min(field.read, key=len)
             leads_into_another_field = len(target) > 1 and target[0] in given
             if field.validation_changes_default and _is_masked(renamed.value):  # a mask must not become a secret
@@ -307,8 +300,6 @@ class Renaming:
             return False
         if any(path[:1] == source for path in field.read):  # it is the start of the field's own path
             return True
-        if self.aliases.means_absent(value_at(given, source), field):
-            return True
         if source != (field.name,):  # a serialization alias does not match by chance
             return False
         if not is_as_written:
@@ -354,21 +345,6 @@ def _unchanged(value: object, *, fits: bool) -> Renamed:
     if fits:
         return Renamed(value, 0)
     return Renamed(value, MISMATCH)
-
-
-def _values_of(constants: list[object]) -> list[object]:
-    return [getattr(constant, "value", constant) for constant in constants]  # an Enum is stored as its value
-
-
-def _members_of(union: Schema) -> Iterator[Schema]:
-    choices = union["choices"]
-    if isinstance(choices, dict):
-        choices = choices.values()
-    for choice in choices:
-        if isinstance(choice, tuple):  # a schema and its label
-            yield choice[0]
-        elif isinstance(choice, dict):
-            yield choice
 
 
 def value_at(value: Any, path: KeyPath) -> Any:

@@ -106,7 +106,7 @@ def _dataclass_delegate(kind: Any) -> Delegate | None:
     try:
         if not _needs_pydantic(dataclass):
             return None
-        with_pydantic = _adapter_decoder(kind)  # the validator that a standard subclass inherits builds its base
+        with_pydantic = _adapter_decoder(kind)  # `_decoder_of` would read a standard subclass as its pydantic base
         schema = dict(sys.modules["pydantic"].TypeAdapter(kind).core_schema)  # a deferred one is only a placeholder
     except Exception:  # pydantic can't build the type, as with an argument that only msgspec reads
         return None
@@ -155,6 +155,7 @@ def _decode_by_shape(decode_container: Decode, decode_scalar: Decode, payload: b
 
 
 def _decode_first(members: Sequence[Decode], payload: bytes) -> Any:
+    """For a union that msgspec supports, in which at most one member can read a container."""
     problems = []
     for decode in members:
         try:
@@ -265,7 +266,9 @@ def _decode_union(members: Sequence[Decode], payload: bytes) -> Any:
 
 
 def _count_shared(written: object, document: object) -> int:
-    """The keys that both have, at any depth."""
+    """The keys that both have, at any depth, less each null that has become a default."""
+    if document is None and written is not None:
+        return -1
     if isinstance(written, dict) and isinstance(document, dict):
         return sum(1 + _count_shared(written[key], document[key]) for key in written.keys() & document.keys())
     if isinstance(written, list) and isinstance(document, list):

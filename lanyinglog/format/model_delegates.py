@@ -39,7 +39,7 @@ def delegate_to(decode: Decode) -> Delegate:
 
 def decoder_with_delegates(kind: Any, decode_other: DecodeHook) -> Decode:
     """``decode_other`` reads the other types that msgspec lacks. Raises `TypeError` if msgspec can't read ``kind``."""
-    decoder = msgspec.json.Decoder(kind, dec_hook=partial(_decode_part, decode_other))
+    decoder = msgspec.json.Decoder(kind, dec_hook=partial(_decode_custom_type, decode_other))
     return partial(_decode_quoted, decoder.decode, inspect.type_info(kind))
 
 
@@ -47,7 +47,7 @@ def _decode_quoted(decode: Decode, kind: inspect.Type, payload: bytes) -> Any:
     return decode(msgspec.json.encode(_quote_parts(_strip(payload), kind)))
 
 
-def _decode_part(decode_other: DecodeHook, kind: Any, parsed: object) -> Any:
+def _decode_custom_type(decode_other: DecodeHook, kind: Any, parsed: object) -> Any:
     if not isinstance(kind, Delegate):
         return decode_other(kind, parsed)
     if isinstance(parsed, str) and parsed.startswith(_MARK):
@@ -59,26 +59,26 @@ def _quote_parts(stored: msgspec.Raw, kind: inspect.Type | None) -> object:
     """``stored`` with a string in place of each delegate's part."""
     if kind is None or stored == _NULL:  # msgspec reads the null of an optional delegate itself
         return stored
-    members = _members_of(kind)
-    if any(isinstance(member, inspect.AnyType | inspect.RawType) for member in members):  # it would get the string
-        return stored
+    members = _flatten(kind)
+    if any(isinstance(member, inspect.AnyType | inspect.RawType) for member in members):
+        return stored  # in a union, such a member would get the string in place of the delegate
     for member in members:
         if isinstance(member, inspect.CustomType) and isinstance(member.cls, Delegate):
             return _MARK + bytes(stored).hex()
     try:
         items = _split(stored)
-    except ValueError:  # it is no container
+    except ValueError:  # a scalar has no parts
         return stored
     if isinstance(items, list):
         return [_quote_parts(item, _type_at_index(members, index)) for index, item in enumerate(items)]
     return {key: _quote_parts(item, _type_at_key(members, key)) for key, item in items.items()}
 
 
-def _members_of(kind: inspect.Type) -> list[inspect.Type]:
+def _flatten(kind: inspect.Type) -> list[inspect.Type]:
     if isinstance(kind, inspect.Metadata):
-        return _members_of(kind.type)
+        return _flatten(kind.type)
     if isinstance(kind, inspect.UnionType):
-        return [member for choice in kind.types for member in _members_of(choice)]
+        return [member for choice in kind.types for member in _flatten(choice)]
     return [kind]
 
 

@@ -5,12 +5,14 @@ value that it has already converted. So pydantic reads only what msgspec refuses
 
 1. msgspec reads the stored bytes first.
 2. A check of its value neither changes that value nor fails the read. Serializers get a copy.
-3. If it has missed an aliased field, it reads again with that field under its name, so the other fields stay the same.
+3. If msgspec has missed an aliased field, it reads again with that field under its name, so the other fields keep their
+   values. The exception is input for a validator, which leaves the whole dataclass to pydantic.
 """
 
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy
@@ -18,13 +20,13 @@ from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Any
 
-from lanyinglog.format.model_aliases import NO_SCHEMAS, SCALARS, AliasMap, is_default
+from lanyinglog.format.model_aliases import AliasMap, is_default
 from lanyinglog.format.model_delegates import Decode
 from lanyinglog.format.model_distance import StoredDocument, side_by_side
 from lanyinglog.format.model_rewriting import AliasedValue, aliased_values, under_names, with_decimals_as_text
+from lanyinglog.format.model_schemas import has_two_forms, has_validator
 from lanyinglog.format.models import to_builtins
 
-_VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 _SERIALIZERS = ("'serialization'", "'ser_json_")
 MISREAD_BY_MSGSPEC = ("_alias'", "'bytes'", *_SERIALIZERS)
 """Words in a pydantic schema, for which msgspec may return a wrong value without an error."""
@@ -35,7 +37,7 @@ def dataclass_decoder(with_msgspec: Decode, with_pydantic: Decode, schema: Any) 
     aliases = AliasMap(schema)
     if "'decimal'" in words:
         with_pydantic = partial(_decode_rewritten, with_pydantic, partial(with_decimals_as_text, aliases))
-    may_validate = not _has_two_forms(schema)
+    may_validate = not has_two_forms(schema)
     checked = partial(_decode_checking_aliases, with_msgspec, aliases, may_validate=may_validate)
     if may_validate and _may_undo_serializer(schema):
         has_sets = "'set'" in words or "'frozenset'" in words
@@ -47,47 +49,7 @@ def _may_undo_serializer(schema: object) -> bool:
     words = repr(schema)
     if "'ser_json_" in words:
         return True
-    return "'serialization'" in words and _has_validator(schema)
-
-
-def _has_validator(part: object) -> bool:
-    """Whether pydantic would pass stored values to a function that msgspec does not call."""
-    if isinstance(part, list | tuple):
-        return any(map(_has_validator, part))
-    if not isinstance(part, dict):
-        return False
-    kind = part.get("type")
-    if not isinstance(kind, str):  # fields by their names
-        return any(map(_has_validator, part.values()))
-    if kind == "model":  # only pydantic reads it
-        return False
-    if kind in _VALIDATORS:
-        return True
-    return _has_validator([child for key, child in part.items() if key not in (*NO_SCHEMAS, "python_schema")])
-
-
-def _has_two_forms(part: object) -> bool:
-    """Whether a schema has a field that both libraries accept, and read differently: `bytes` as base64 or as text,
-    `Json` as a value or as text, and `SkipValidation` with or without its type. A payload does not show its form."""
-    if isinstance(part, list | tuple):
-        return any(map(_has_two_forms, part))
-    if not isinstance(part, dict):
-        return False
-    kind = part.get("type")
-    if not isinstance(kind, str):  # fields by their names
-        return any(map(_has_two_forms, part.values()))
-    if kind == "model":  # only pydantic reads it
-        return False
-    if part.get("config", {}).get("ser_json_bytes") == "hex":  # msgspec would take that for base64
-        return False
-    if kind in ("bytes", "json"):
-        return True
-    if kind == "any":
-        skipped = part.get("serialization", {}).get("schema")  # `SkipValidation` keeps the field's type only there
-        return skipped is not None and skipped["type"] not in SCALARS  # JSON has those types itself
-    children = [child for key, child in part.items() if key not in NO_SCHEMAS]
-    children.append(part.get("serialization"))  # `PlainValidator` keeps the field's type only there
-    return _has_two_forms(children)
+    return "'serialization'" in words and has_validator(schema)
 
 
 def _decode_with_either(with_msgspec: Decode, with_pydantic: Decode, payload: bytes) -> Any:
@@ -116,7 +78,7 @@ def _decode_checking_aliases(with_msgspec: Decode, aliases: AliasMap, payload: b
     if not missed:
         return value
     if may_validate and any(map(_is_validator_input, missed)):
-        raise ValueError("only pydantic reads its aliased fields")  # for `_decode_with_either`
+        raise ValueError("only pydantic reads its aliased fields")  # `_decode_with_either` then calls pydantic
     return with_msgspec(under_names(aliases, payload))
 
 
@@ -139,13 +101,23 @@ def _parse_leniently(payload: bytes) -> Any:
 
 def _is_validator_input(aliased: AliasedValue) -> bool:
     """No publish writes a key that is only a validation alias, so no validator has seen the value there."""
-    return aliased.source != (aliased.field.written,) and _has_validator(aliased.field.schema)
+    return aliased.source != (aliased.field.written,) and has_validator(aliased.field.schema)
+
+
+def _validates_to_other_than_default(aliased: AliasedValue) -> bool:
+    schema = aliased.field.schema
+    with suppress(Exception):  # the validator may refuse the default, or need the other fields
+        validated = sys.modules["pydantic_core"].SchemaValidator(schema).validate_json(json.dumps(aliased.stored))
+        if "default" in schema:
+            return bool(validated != schema["default"])
+        return not is_default(as_written(validated), schema)
+    return False
 
 
 def _is_kept(aliased: AliasedValue, written_owner: object) -> bool:
     """Whether the stored value is the default that msgspec has given the field, as ``written_owner`` shows it."""
     field = aliased.field
-    if _is_validator_input(aliased):
+    if _is_validator_input(aliased) and _validates_to_other_than_default(aliased):
         return False
     if not isinstance(written_owner, dict) or field.written not in written_owner:
         return field.name not in aliased.owner and is_default(aliased.stored, field.schema)
@@ -159,7 +131,7 @@ def _is_kept(aliased: AliasedValue, written_owner: object) -> bool:
 def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, has_sets: bool, payload: bytes) -> Any:
     """A validator may undo a serializer. Then pydantic's value, written again, is closer to the payload."""
     value = with_msgspec(payload)
-    with suppress(Exception):  # a validator need not expect what another program has stored
+    with suppress(Exception):  # a validator may fail in any way, and the check has lower limits than msgspec
         stored = StoredDocument(_parse_leniently(payload), has_sets)
         written = _try_writing(value)
         if stored.agrees_with(written):
@@ -171,9 +143,9 @@ def _decode_closest(with_msgspec: Decode, with_pydantic: Decode, has_sets: bool,
 
 
 def _try_writing(value: object) -> Any:
-    """`None` if a serializer fails, which may rely on a validator."""
+    """`None` if ``value`` can't be copied, or if a serializer fails, which may rely on a validator."""
     with suppress(Exception):
-        return as_written(value)
+        return as_written(deepcopy(value))  # a serializer may change its argument
     return None
 
 
@@ -184,6 +156,4 @@ def as_written(value: object) -> Any:
     if isinstance(value, dict):
         keys = to_builtins(dict.fromkeys(value))
         return {key: as_written(item) for key, item in zip(keys, value.values(), strict=False)}
-    with suppress(Exception):  # it may hold what can't be copied, such as a lock
-        value = deepcopy(value)  # a serializer may change its argument
     return json.loads(json.dumps(to_builtins(value, is_published=False)))  # tuples become lists

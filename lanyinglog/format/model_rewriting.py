@@ -17,10 +17,10 @@ from lanyinglog.format.model_aliases import (
     KeyPath,
     Renamed,
     Renaming,
-    Schema,
     value_at,
     with_value,
 )
+from lanyinglog.format.model_schemas import Schema
 
 _parse_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 

@@ -991,3 +991,34 @@ def test_an_alias_does_not_count_as_a_field_that_only_the_producer_has():
         zip_code: Annotated[str | None, Field(validation_alias="zipCode")] = None
 
     assert message_of(b'[{"zipCode":"1"}]').json(list[Customer])[0].zip_code == "1"
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+@pytest.mark.parametrize("kind", [str, Annotated[str, pydantic.BeforeValidator(str)], pydantic.Json[Any]])
+def test_a_null_that_a_field_does_not_allow_gives_only_that_field_its_default(kind, extra):
+    class Bill(BaseModel, extra=extra):
+        table: int = Field(0, validation_alias="Table")
+        note: kind = Field("none", serialization_alias="Note")
+        tip: int = 0
+
+    assert message_of(b'{"table":5,"Note":null}').json(Bill) == Bill(Table=5)
+
+
+def test_a_union_prefers_the_member_that_keeps_a_null():
+    class Unknown(BaseModel):
+        count: int | None = Field(0, serialization_alias="cupCount")
+        tip: int = 0
+
+    message = message_of(b'{"cupCount":null}')
+    assert message.json(Cups | Unknown) == Unknown(count=None)
+
+
+def test_a_value_that_is_written_as_null_comes_back():
+    class Filter(BaseModel):
+        tags: Annotated[
+            list[str],
+            pydantic.BeforeValidator(lambda tags: tags or []),
+            pydantic.PlainSerializer(lambda tags: tags or None),
+        ] = Field(["all"], serialization_alias="Tags")
+
+    assert read_back(Filter(tags=[]), Filter).tags == []

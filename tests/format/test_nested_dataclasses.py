@@ -144,3 +144,25 @@ def test_null_under_an_alias_gives_the_default_unless_the_field_allows_none(opti
     assert read(b'{"Lines":null,"Dish":null}', kind) == Order([], None)
     with pytest.raises(ValueError, match="lines"):
         read(b'{"Lines":"many"}', kind)
+
+
+def test_a_default_that_its_validator_keeps_changes_no_other_field():
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        cents: Cents
+        tip: Cents = Field(0, validation_alias="Tip")
+        fee: Cents = Field(1, validation_alias="Fee")
+
+    assert read(b'[{"cents":500,"Tip":0}]', list[Bill])[0].cents == 500
+    assert read(b'[{"cents":0,"Fee":1}]', list[Bill])[0].fee == 100
+
+
+def test_a_value_that_cannot_be_copied_is_given_to_no_serializer():
+    @pydantic.dataclasses.dataclass
+    class Bill:
+        lines: Annotated[list[int], AfterValidator(list), PlainSerializer(sort_in_place)]
+
+        def __post_init__(self):
+            self.lock = threading.Lock()
+
+    assert read(b'[{"lines":[2,1]}]', list[Bill])[0].lines == [2, 1]

@@ -1,0 +1,105 @@
+"""Answers questions about a part of pydantic's core schema, which describes how a type is read and written."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+Schema = dict[str, Any]
+SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
+INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
+NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
+"""The keys of a schema whose values describe no part of the type."""
+_VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
+
+
+def values_of(constants: list[object]) -> list[object]:
+    return [getattr(constant, "value", constant) for constant in constants]  # an Enum is stored as its value
+
+
+def members_of(union: Schema) -> Iterator[Schema]:
+    choices = union["choices"]
+    if isinstance(choices, dict):
+        choices = choices.values()
+    for choice in choices:
+        if isinstance(choice, tuple):  # a schema and its label
+            yield choice[0]
+        elif isinstance(choice, dict):
+            yield choice
+
+
+def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
+    """Whether the type allows None, or has a validator and a serializer that store another value as null."""
+    if _allows_none(schema, definitions):
+        return True
+    core = sys.modules["pydantic_core"]
+    with suppress(Exception):  # a validator that does not expect null may fail in any way
+        value = core.SchemaValidator(schema).validate_json("null")
+        return core.SchemaSerializer(schema).to_python(value, mode="json", warnings=False) is None
+    return False
+
+
+def _allows_none(schema: Schema, definitions: dict[str, Schema]) -> bool:
+    kind = schema["type"]
+    if kind == "definition-ref":
+        return _allows_none(definitions[schema["schema_ref"]], definitions)
+    if kind in ("nullable", "none", "any"):
+        return True
+    if kind == "json":  # its None is stored as the text "null"
+        return False
+    if kind == "chain":
+        return _allows_none(schema["steps"][0], definitions)
+    if kind == "literal":
+        return None in values_of(schema["expected"])
+    if kind == "enum":
+        return None in values_of(schema["members"])
+    if kind == "function-plain":  # `PlainValidator` keeps the field's type only in its serializer
+        schema = schema.get("serialization", {})
+    if "choices" in schema:
+        return any(_allows_none(member, definitions) for member in members_of(schema))
+    wrapped = [schema[key] for key in INNER_SCHEMAS if isinstance(schema.get(key), dict)]
+    return any(_allows_none(inner, definitions) for inner in wrapped)
+
+
+def has_validator(part: object) -> bool:
+    """Whether pydantic would pass stored values to a function that msgspec does not call."""
+    if isinstance(part, list | tuple):
+        return any(map(has_validator, part))
+    if not isinstance(part, dict):
+        return False
+    kind = part.get("type")
+    if not isinstance(kind, str):  # fields by their names
+        return any(map(has_validator, part.values()))
+    if kind == "model":  # only pydantic reads it
+        return False
+    if kind in _VALIDATORS:
+        return True
+    if kind == "json-or-python":  # pydantic has validators of its own for Python objects, as in a `Sequence`
+        return has_validator(part["json_schema"])
+    return has_validator([child for key, child in part.items() if key not in NO_SCHEMAS])
+
+
+def has_two_forms(part: object) -> bool:
+    """Whether a schema has a field that both libraries accept, and read differently: `bytes` as base64 or as text,
+    `Json` as a value or as text, and `SkipValidation` with or without its type. A payload does not show its form."""
+    if isinstance(part, list | tuple):
+        return any(map(has_two_forms, part))
+    if not isinstance(part, dict):
+        return False
+    kind = part.get("type")
+    if not isinstance(kind, str):  # fields by their names
+        return any(map(has_two_forms, part.values()))
+    if kind == "model":  # only pydantic reads it
+        return False
+    if part.get("config", {}).get("ser_json_bytes") == "hex":  # msgspec would take that for base64
+        return False
+    if kind in ("bytes", "json"):
+        return True
+    if kind == "any":
+        skipped = part.get("serialization", {}).get("schema")  # `SkipValidation` keeps the field's type only there
+        return skipped is not None and skipped["type"] not in SCALARS  # JSON has those types itself
+    children = [child for key, child in part.items() if key not in NO_SCHEMAS]
+    children.append(part.get("serialization"))  # `PlainValidator` keeps the field's type only there
+    return has_two_forms(children)
