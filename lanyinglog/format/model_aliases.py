@@ -32,8 +32,10 @@ from lanyinglog.format.models import MASK, to_builtins
 KeyPath = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
-MISMATCH = 1_000
-"""The distance of an unknown key, a wrong tag or a wrong shape. An absent field that has a default counts 1."""
+MISMATCH = 10**12
+"""The distance of an unknown key, a wrong tag or a wrong shape. It exceeds that of all defaults in a payload."""
+_NULL_FOR_DEFAULT = 1_000
+"""The distance of a null that stands for a default. An absent field that has a default counts 1."""
 
 
 class AliasedField(NamedTuple):
@@ -111,11 +113,14 @@ class AliasMap:
 
 
 def _search_terms(key: str) -> set[bytes]:
-    """JSON that has ``key`` contains one of these. A backslash stands for all the ways to escape its characters."""
-    quoted = f'"{key}"'.encode()
-    if re.fullmatch(r"[A-Za-z0-9_-]*", key):
-        return {quoted}
-    return {quoted, b"\\"}
+    """JSON that has ``key`` contains one of these: the key itself, or the escape of one of its characters."""
+    terms = {json.dumps(key, ensure_ascii=False).encode()}
+    for character in re.findall(r"[^A-Za-z0-9_-]", key):
+        first_unit = character.encode("utf-16-be")[:2].hex()
+        terms |= {f"\\u{first_unit}".encode(), f"\\u{first_unit.upper()}".encode()}
+    if "/" in key:
+        terms.add(b"\\/")
+    return terms
 
 
 def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
@@ -241,7 +246,11 @@ class Renaming:
                 distance += 1 if field.schema["type"] == "default" else MISMATCH
                 continue
             renamed = self.walk(value_at(given, source), field.schema)
-            distance += renamed.distance
+            is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)
+            if is_null_for_default:
+                distance += _NULL_FOR_DEFAULT  # another member of a union may allow None
+            else:
+                distance += renamed.distance
             if source in field.read:
                 result = with_value(result, source, renamed.value)
                 continue
@@ -250,8 +259,7 @@ class Renaming:
             # The old key stays where it does no harm, because a validator of the model may look for it.
             if source[0] in read_keys or id(schema) not in self.aliases.ignoring_extras:
                 result.pop(str(source[0]), None)
-            if self.aliases.means_absent(renamed.value, field):
-                distance += MISMATCH // 2  # another member of a union may allow None
+            if is_null_for_default:
                 continue
             target = min(field.read, key=len)
             leads_into_another_field = len(target) > 1 and target[0] in given

@@ -37,7 +37,10 @@ def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
     core = sys.modules["pydantic_core"]
     with suppress(Exception):  # a validator that does not expect null may fail in any way
         value = core.SchemaValidator(schema).validate_json("null")
-        return core.SchemaSerializer(schema).to_python(value, mode="json", warnings=False) is None
+        # pydantic calls a `field_serializer` only for a field of an object.
+        owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
+        written = core.SchemaSerializer(owner).to_python({"field": value}, mode="json", warnings=False)
+        return written["field"] is None
     return False
 
 

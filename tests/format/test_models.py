@@ -1022,3 +1022,44 @@ def test_a_value_that_is_written_as_null_comes_back():
         ] = Field(["all"], serialization_alias="Tags")
 
     assert read_back(Filter(tags=[]), Filter).tags == []
+
+
+@pytest.mark.parametrize(("written_for_empty", "tags"), [(None, []), ([], ["all"])])
+def test_a_null_is_read_only_if_the_serializer_method_writes_one(written_for_empty, tags):
+    class Filter(BaseModel):
+        tags: list[str] = Field(["all"], serialization_alias="Tags")
+
+        @pydantic.field_validator("tags", mode="before")
+        @classmethod
+        def read_tags(cls, tags):
+            return tags or []
+
+        @pydantic.field_serializer("tags")
+        def write_tags(self, tags):
+            return tags or written_for_empty
+
+    assert message_of(b'{"Tags":null}').json(Filter).tags == tags
+
+
+@pytest.mark.parametrize("count", [1, 10, 1_000])
+@pytest.mark.parametrize(("kind", "default"), [(list[str], []), (Literal["tea"], "tea"), (Cups, Cups())])
+def test_no_number_of_nulls_outweighs_the_tag_of_a_union(kind, default, count):
+    class NewLine(BaseModel):
+        detail: kind = Field(default, serialization_alias="Detail")
+
+    class ChangedLine(BaseModel):
+        detail: kind | None = Field(None, serialization_alias="Detail")
+
+    class Created(BaseModel):
+        tag: Literal["created"]
+        lines: list[NewLine]
+
+    class Changed(BaseModel):
+        tag: Literal["changed"]
+        lines: list[ChangedLine]
+
+    class Envelope(BaseModel):
+        event: Changed | Created
+
+    payload = json.dumps({"event": {"tag": "created", "lines": [{"Detail": None}] * count}}).encode()
+    assert message_of(payload).json(Envelope).event == Created(tag="created", lines=[NewLine()] * count)
