@@ -23,6 +23,7 @@ from lanyinglog.format.model_schemas import (
     NO_SCHEMAS,
     SCALARS,
     Schema,
+    is_tag,
     may_write_null,
     members_of,
     values_of,
@@ -33,7 +34,9 @@ KeyPath = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 MISMATCH = 10**12
-"""The distance of an unknown key, a wrong tag or a wrong shape. It exceeds that of all defaults in a payload."""
+"""The distance of an unknown key or a wrong shape. It exceeds that of all defaults in a payload."""
+_WRONG_TAG = MISMATCH**2
+"""It exceeds all other distances, because pydantic never selects a member with a wrong tag."""
 _NULL_FOR_DEFAULT = 1_000
 """The distance of a null that stands for a default. An absent field that has a default counts 1."""
 
@@ -249,6 +252,8 @@ class Renaming:
             is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)
             if is_null_for_default:
                 distance += _NULL_FOR_DEFAULT  # another member of a union may allow None
+            elif renamed.distance and is_tag(field.schema):
+                distance += _WRONG_TAG
             else:
                 distance += renamed.distance
             if source in field.read:

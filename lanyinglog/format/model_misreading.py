@@ -57,10 +57,6 @@ def _decode_with_either(with_msgspec: Decode, with_pydantic: Decode, payload: by
         return with_msgspec(payload)
     except (ValueError, TypeError, AttributeError) as error:  # `__post_init__` may use a `Field` for its default
         refusal = str(error)
-    except Exception:  # `__post_init__` may need the aliased values. If not, programs expect its own exception.
-        with suppress(Exception):
-            return with_pydantic(payload)
-        raise
     try:
         return with_pydantic(payload)
     except ValueError:

@@ -30,6 +30,13 @@ def members_of(union: Schema) -> Iterator[Schema]:
             yield choice
 
 
+def is_tag(field: Schema) -> bool:
+    """Whether a field is a `Literal`, without a validator that could accept other values."""
+    if field["type"] == "default":
+        field = field["schema"]
+    return bool(field["type"] == "literal")
+
+
 def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
     """Whether the type allows None, or has a validator and a serializer that store another value as null."""
     if _allows_none(schema, definitions):

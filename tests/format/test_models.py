@@ -1041,6 +1041,28 @@ def test_a_null_is_read_only_if_the_serializer_method_writes_one(written_for_emp
     assert message_of(b'{"Tags":null}').json(Filter).tags == tags
 
 
+@pytest.mark.parametrize("unknown", [None, {}])
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+def test_unknown_keys_do_not_outweigh_the_tag_of_a_union(extra, unknown):
+    class Created(BaseModel):
+        tag: Literal["created"] = "created"
+        id: int
+        name: str = Field("", serialization_alias="Name")
+
+    class Changed(BaseModel, extra=extra):
+        tag: Literal["changed"] = "changed"
+        order_id: int = Field(0, serialization_alias="id")
+        title: str = Field("", serialization_alias="Name")
+        before: Cups = Field(Cups(), serialization_alias="Before")
+        after: Cups = Field(Cups(), serialization_alias="After")
+
+    class Envelope(BaseModel):
+        event: Created | Changed
+
+    event = {"tag": "created", "id": 5, "Name": "tea", "Before": unknown, "After": unknown}
+    assert message_of(json.dumps({"event": event}).encode()).json(Envelope).event == Created(id=5, name="tea")
+
+
 @pytest.mark.parametrize("count", [1, 10, 1_000])
 @pytest.mark.parametrize(("kind", "default"), [(list[str], []), (Literal["tea"], "tea"), (Cups, Cups())])
 def test_no_number_of_nulls_outweighs_the_tag_of_a_union(kind, default, count):

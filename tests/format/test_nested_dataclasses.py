@@ -166,16 +166,3 @@ def test_a_value_that_cannot_be_copied_is_given_to_no_serializer():
             self.lock = threading.Lock()
 
     assert read(b'[{"lines":[2,1]}]', list[Bill])[0].lines == [2, 1]
-
-
-def test_post_init_may_need_the_aliased_values():
-    @pydantic.dataclasses.dataclass
-    class Bill:
-        guests: Annotated[int, Field(alias="guestCount")] = 0
-
-        def __post_init__(self):
-            self.share = 1 / self.guests
-
-    assert read(b'[{"guestCount":2}]', list[Bill])[0].share == 0.5
-    with pytest.raises(ZeroDivisionError):
-        read(b'[{"guestCount":0}]', list[Bill])
