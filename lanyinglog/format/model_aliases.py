@@ -23,9 +23,9 @@ from lanyinglog.format.model_schemas import (
     NO_SCHEMAS,
     SCALARS,
     Schema,
-    is_tag,
     may_write_null,
     members_of,
+    validator_of,
     values_of,
 )
 from lanyinglog.format.models import MASK, to_builtins
@@ -34,9 +34,7 @@ KeyPath = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 MISMATCH = 10**12
-"""The distance of an unknown key or a wrong shape. It exceeds that of all defaults in a payload."""
-_WRONG_TAG = MISMATCH**2
-"""It exceeds all other distances, because pydantic never selects a member with a wrong tag."""
+"""The distance of an unknown key, a wrong tag or a wrong shape. It exceeds that of all defaults in a payload."""
 _NULL_FOR_DEFAULT = 1_000
 """The distance of a null that stands for a default. An absent field that has a default counts 1."""
 
@@ -56,6 +54,13 @@ class Renamed(NamedTuple):
     distance: int
 
 
+class Candidate(NamedTuple):
+    """A value as it would be renamed for one member of a union."""
+
+    member: Schema
+    renamed: Renamed
+
+
 class AliasMap:
     """The aliases of one type, and of all types in it."""
 
@@ -67,6 +72,8 @@ class AliasMap:
         self.ignoring_extras: set[int] = set()
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
+        self._validators: dict[int, Any] = {}
+        self._writes_null: dict[int, bool] = {}
         self._collect(schema, {})
 
     def may_be_used_in(self, payload: bytes) -> bool:
@@ -77,7 +84,19 @@ class AliasMap:
         """Whether ``stored`` is a null that stands for the default, as Go writes one for an empty list."""
         if stored is not None or field.schema["type"] != "default":
             return False
-        return not may_write_null(field.schema, self.definitions)
+        key = id(field.schema)
+        if key not in self._writes_null:
+            self._writes_null[key] = may_write_null(field.schema, self.definitions)
+        return not self._writes_null[key]
+
+    def accepts(self, member: Schema, value: object) -> bool:
+        """Whether pydantic reads ``value`` as this member of a union."""
+        with suppress(Exception):  # a validator may fail in any way on another member's value
+            if id(member) not in self._validators:
+                self._validators[id(member)] = validator_of(member, self.definitions)
+            self._validators[id(member)].validate_json(json.dumps(value))
+            return True
+        return False
 
     def rename(self, payload: bytes, *, takes_names: bool = True) -> bytes:
         """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
@@ -215,9 +234,22 @@ class Renaming:
     def _union(self, value: Any, schema: Schema) -> Renamed:
         key = id(value), id(schema)
         if key not in self._unions:
-            candidates = [self.walk(value, member) for member in members_of(schema)]
-            self._unions[key] = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
+            candidates = [Candidate(member, self.walk(value, member)) for member in members_of(schema)]
+            candidates.sort(key=lambda candidate: (candidate.renamed.distance, candidate.renamed.value != value))
+            self._unions[key] = self._select(candidates)
         return self._unions[key]
+
+    def _select(self, closest_first: list[Candidate]) -> Renamed:
+        """Among members that all mismatch, distances can't tell a wrong tag from a harmless key, but pydantic can."""
+        closest = closest_first[0].renamed
+        if closest.distance < MISMATCH:
+            return closest
+        if all(renamed.value == closest.value for _, renamed in closest_first):
+            return closest
+        for member, renamed in closest_first:
+            if self.aliases.accepts(member, renamed.value):
+                return renamed
+        return closest
 
     def _array(self, items: list[Any], schema: Schema) -> Renamed:
         by_position = schema.get("items_schema") or schema.get("arguments_schema")
@@ -252,8 +284,6 @@ class Renaming:
             is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)
             if is_null_for_default:
                 distance += _NULL_FOR_DEFAULT  # another member of a union may allow None
-            elif renamed.distance and is_tag(field.schema):
-                distance += _WRONG_TAG
             else:
                 distance += renamed.distance
             if source in field.read:

@@ -30,11 +30,13 @@ def members_of(union: Schema) -> Iterator[Schema]:
             yield choice
 
 
-def is_tag(field: Schema) -> bool:
-    """Whether a field is a `Literal`, without a validator that could accept other values."""
-    if field["type"] == "default":
-        field = field["schema"]
-    return bool(field["type"] == "literal")
+def validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
+    return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions))
+
+
+def _with_definitions(part: Schema, definitions: dict[str, Schema]) -> Schema:
+    """A part only refers to a type that is recursive, or is used twice."""
+    return {"type": "definitions", "schema": part, "definitions": list(definitions.values())}
 
 
 def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
@@ -43,10 +45,11 @@ def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
         return True
     core = sys.modules["pydantic_core"]
     with suppress(Exception):  # a validator that does not expect null may fail in any way
-        value = core.SchemaValidator(schema).validate_json("null")
+        value = validator_of(schema, definitions).validate_json("null")
         # pydantic calls a `field_serializer` only for a field of an object.
         owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
-        written = core.SchemaSerializer(owner).to_python({"field": value}, mode="json", warnings=False)
+        serializer = core.SchemaSerializer(_with_definitions(owner, definitions))
+        written = serializer.to_python({"field": value}, mode="json", warnings=False)
         return written["field"] is None
     return False
 

@@ -1041,9 +1041,10 @@ def test_a_null_is_read_only_if_the_serializer_method_writes_one(written_for_emp
     assert message_of(b'{"Tags":null}').json(Filter).tags == tags
 
 
+@pytest.mark.parametrize("discriminator", [None, "tag"])
 @pytest.mark.parametrize("unknown", [None, {}])
 @pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
-def test_unknown_keys_do_not_outweigh_the_tag_of_a_union(extra, unknown):
+def test_unknown_keys_do_not_outweigh_the_tag_of_a_union(extra, unknown, discriminator):
     class Created(BaseModel):
         tag: Literal["created"] = "created"
         id: int
@@ -1057,7 +1058,7 @@ def test_unknown_keys_do_not_outweigh_the_tag_of_a_union(extra, unknown):
         after: Cups = Field(Cups(), serialization_alias="After")
 
     class Envelope(BaseModel):
-        event: Created | Changed
+        event: Created | Changed = Field(discriminator=discriminator)
 
     event = {"tag": "created", "id": 5, "Name": "tea", "Before": unknown, "After": unknown}
     assert message_of(json.dumps({"event": event}).encode()).json(Envelope).event == Created(id=5, name="tea")
@@ -1085,3 +1086,46 @@ def test_no_number_of_nulls_outweighs_the_tag_of_a_union(kind, default, count):
 
     payload = json.dumps({"event": {"tag": "created", "lines": [{"Detail": None}] * count}}).encode()
     assert message_of(payload).json(Envelope).event == Created(tag="created", lines=[NewLine()] * count)
+
+
+@pytest.mark.parametrize("unknown_keys", [{}, {"before": 1, "after": 2, "reason": 3}])
+@pytest.mark.parametrize(
+    ("status_type", "stored"),
+    [
+        (Literal["paid"] | None, "paid"),
+        (Annotated[Literal["paid"], pydantic.AfterValidator(str)], "paid"),
+        (Annotated[Literal["paid"], pydantic.BeforeValidator(str.lower)], "PAID"),
+    ],
+)
+def test_a_union_is_renamed_for_a_member_that_pydantic_accepts(status_type, stored, unknown_keys):
+    class Paid(BaseModel):
+        status: status_type
+        id: int = 0
+        name: str = Field("", serialization_alias="Name")
+
+    class Refunded(BaseModel, extra="forbid"):
+        status: Literal["refunded"] | None
+        order_id: int = Field(serialization_alias="id")
+        title: str = Field("", serialization_alias="Name")
+        before: int = 0
+        after: int = 0
+        reason: int = 0
+
+    class Envelope(BaseModel):
+        event: Refunded | Paid
+        earlier: "Envelope | None" = None
+
+    payload = json.dumps({"event": {"status": stored, "id": 5, "Name": "tea", **unknown_keys}}).encode()
+    assert message_of(payload).json(Envelope).event == Paid(status="paid", id=5, name="tea")
+
+
+def test_a_list_of_a_shared_model_that_is_written_as_null_comes_back():
+    class Tray(BaseModel):
+        cups: Annotated[
+            list[Cups],
+            pydantic.BeforeValidator(lambda cups: cups or []),
+            pydantic.PlainSerializer(lambda cups: cups or None),
+        ] = Field([Cups()], serialization_alias="Cups")
+        spare: Cups = Cups()
+
+    assert read_back(Tray(cups=[]), Tray).cups == []
