@@ -23,9 +23,10 @@ from lanyinglog.format.model_schemas import (
     NO_SCHEMAS,
     SCALARS,
     Schema,
+    is_tag,
+    may_repair_input,
     may_write_null,
     members_of,
-    validator_of,
     values_of,
 )
 from lanyinglog.format.models import MASK, to_builtins
@@ -34,7 +35,9 @@ KeyPath = tuple[str | int, ...]
 _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 MISMATCH = 10**12
-"""The distance of an unknown key, a wrong tag or a wrong shape. It exceeds that of all defaults in a payload."""
+"""The distance of an unknown key or a wrong shape. It exceeds that of all defaults in a payload."""
+_WRONG_TAG = MISMATCH**2
+"""It exceeds all other distances, because pydantic refuses a wrong tag unless a validator repairs it."""
 _NULL_FOR_DEFAULT = 1_000
 """The distance of a null that stands for a default. An absent field that has a default counts 1."""
 
@@ -54,13 +57,6 @@ class Renamed(NamedTuple):
     distance: int
 
 
-class Candidate(NamedTuple):
-    """A value as it would be renamed for one member of a union."""
-
-    member: Schema
-    renamed: Renamed
-
-
 class AliasMap:
     """The aliases of one type, and of all types in it."""
 
@@ -70,10 +66,11 @@ class AliasMap:
         self.fields: dict[int, list[AliasedField]] = {}
         """By the id of an object's schema."""
         self.ignoring_extras: set[int] = set()
+        self.read_keys: set[str | int] = set()
+        """The keys that pydantic reads from any of the objects."""
+        self._writes_null: dict[int, bool] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
-        self._validators: dict[int, Any] = {}
-        self._writes_null: dict[int, bool] = {}
         self._collect(schema, {})
 
     def may_be_used_in(self, payload: bytes) -> bool:
@@ -88,15 +85,6 @@ class AliasMap:
         if key not in self._writes_null:
             self._writes_null[key] = may_write_null(field.schema, self.definitions)
         return not self._writes_null[key]
-
-    def accepts(self, member: Schema, value: object) -> bool:
-        """Whether pydantic reads ``value`` as this member of a union."""
-        with suppress(Exception):  # a validator may fail in any way on another member's value
-            if id(member) not in self._validators:
-                self._validators[id(member)] = validator_of(member, self.definitions)
-            self._validators[id(member)].validate_json(json.dumps(value))
-            return True
-        return False
 
     def rename(self, payload: bytes, *, takes_names: bool = True) -> bytes:
         """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
@@ -124,6 +112,7 @@ class AliasMap:
             fields = self.fields[id(schema)] = list(_fields_of(schema, config))
             if (schema.get("extra_behavior") or config.get("extra_fields_behavior")) in (None, "ignore"):
                 self.ignoring_extras.add(id(schema))
+            self.read_keys |= {path[0] for field in fields for path in field.read}
             unread = [key for field in fields for key in (field.written, field.name) if (key,) not in field.read]
             for key in unread:
                 self._unread_keys |= _search_terms(key)
@@ -140,6 +129,8 @@ def _search_terms(key: str) -> set[bytes]:
     for character in re.findall(r"[^A-Za-z0-9_-]", key):
         first_unit = character.encode("utf-16-be")[:2].hex()
         terms |= {f"\\u{first_unit}".encode(), f"\\u{first_unit.upper()}".encode()}
+    if len(terms) > 1:
+        terms.add(b"\\u0022")  # a quote in JSON that is embedded as text
     if "/" in key:
         terms.add(b"\\/")
     return terms
@@ -189,6 +180,7 @@ class Renaming:
         self._takes_names = takes_names
         # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
         self._unions: dict[tuple[int, int], Renamed] = {}
+        self._enclosing_unions = 0
 
     def walk(self, value: Any, schema: Schema) -> Renamed:
         kind = schema["type"]
@@ -206,7 +198,7 @@ class Renaming:
             return self._union(value, schema)
         for inner in INNER_SCHEMAS:
             if isinstance(schema.get(inner), dict):
-                return self.walk(value, schema[inner])
+                return self._wrapped(value, schema, schema[inner])
         if isinstance(value, list):
             return self._array(value, schema)
         if not isinstance(value, dict) or (kind in SCALARS and not self._takes_names):
@@ -215,6 +207,13 @@ class Renaming:
             return self._object(value, schema)
         values = self._array(list(value.values()), {"items_schema": schema.get("values_schema")})
         return Renamed(dict(zip(value, values.value, strict=True)), values.distance)
+
+    def _wrapped(self, value: Any, wrapper: Schema, inner: Schema) -> Renamed:
+        renamed = self.walk(value, inner)
+        if not may_repair_input(wrapper):
+            return renamed
+        wrong_tags, rest = divmod(renamed.distance, _WRONG_TAG)
+        return Renamed(renamed.value, rest + wrong_tags * MISMATCH)
 
     def _scalar(self, value: object, kind: str) -> Renamed:
         if kind in SCALARS and not self._takes_names:  # the walk that looks for foreign keys
@@ -234,22 +233,11 @@ class Renaming:
     def _union(self, value: Any, schema: Schema) -> Renamed:
         key = id(value), id(schema)
         if key not in self._unions:
-            candidates = [Candidate(member, self.walk(value, member)) for member in members_of(schema)]
-            candidates.sort(key=lambda candidate: (candidate.renamed.distance, candidate.renamed.value != value))
-            self._unions[key] = self._select(candidates)
+            self._enclosing_unions += 1
+            candidates = [self.walk(value, member) for member in members_of(schema)]
+            self._enclosing_unions -= 1
+            self._unions[key] = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
         return self._unions[key]
-
-    def _select(self, closest_first: list[Candidate]) -> Renamed:
-        """Among members that all mismatch, distances can't tell a wrong tag from a harmless key, but pydantic can."""
-        closest = closest_first[0].renamed
-        if closest.distance < MISMATCH:
-            return closest
-        if all(renamed.value == closest.value for _, renamed in closest_first):
-            return closest
-        for member, renamed in closest_first:
-            if self.aliases.accepts(member, renamed.value):
-                return renamed
-        return closest
 
     def _array(self, items: list[Any], schema: Schema) -> Renamed:
         by_position = schema.get("items_schema") or schema.get("arguments_schema")
@@ -284,6 +272,8 @@ class Renaming:
             is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)
             if is_null_for_default:
                 distance += _NULL_FOR_DEFAULT  # another member of a union may allow None
+            elif renamed.distance and is_tag(field.schema):
+                distance += _WRONG_TAG
             else:
                 distance += renamed.distance
             if source in field.read:
@@ -307,6 +297,9 @@ class Renaming:
         for target, value in _with_forward_indexes(moved):
             if value_at(result, target) in (_ABSENT, None):  # a path may lead into the value of another field
                 result = with_value(result, target, value)
+        if self._enclosing_unions and distance >= MISMATCH:  # pydantic may select another member, which needs its keys
+            keys_of_others = (given.keys() - read_keys) & self.aliases.read_keys
+            result |= {key: given[key] for key in keys_of_others - result.keys()}
         return Renamed(result, distance)
 
     def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:

@@ -14,7 +14,6 @@ from lanyinglog.format.model_aliases import (
     MISMATCH,
     AliasedField,
     AliasMap,
-    Candidate,
     KeyPath,
     Renamed,
     Renaming,
@@ -59,9 +58,6 @@ class _Rewriting(Renaming):
     def rewrite(self, payload: bytes) -> bytes:
         document = _parse_exactly(payload)
         return msgspec.json.encode(self.walk(document, self.aliases.schema).value)
-
-    def _select(self, closest_first: list[Candidate]) -> Renamed:
-        return closest_first[0].renamed  # asking pydantic would run validators, which msgspec does not
 
     def _fields_in(self, given: dict[str, Any], schema: Schema) -> Iterator[tuple[AliasedField, KeyPath, Renamed]]:
         """Each field that ``given`` has, with its place and its rewritten value."""

@@ -30,8 +30,20 @@ def members_of(union: Schema) -> Iterator[Schema]:
             yield choice
 
 
-def validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
-    return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions))
+def is_tag(field: Schema) -> bool:
+    """Whether a field is a `Literal`, without a validator that could accept other values."""
+    while field["type"] in ("default", "nullable", "function-after"):
+        field = field["schema"]
+    return bool(field["type"] == "literal")
+
+
+def may_repair_input(schema: Schema) -> bool:
+    """Whether pydantic may accept a value that the inner schema refuses."""
+    if schema["type"] in ("function-before", "function-wrap"):
+        return True
+    if schema.get("custom_init"):
+        return True
+    return schema.get("on_error") in ("omit", "default")
 
 
 def _with_definitions(part: Schema, definitions: dict[str, Schema]) -> Schema:
@@ -45,7 +57,7 @@ def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
         return True
     core = sys.modules["pydantic_core"]
     with suppress(Exception):  # a validator that does not expect null may fail in any way
-        value = validator_of(schema, definitions).validate_json("null")
+        value = core.SchemaValidator(_with_definitions(schema, definitions)).validate_json("null")
         # pydantic calls a `field_serializer` only for a field of an object.
         owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
         serializer = core.SchemaSerializer(_with_definitions(owner, definitions))

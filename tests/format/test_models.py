@@ -1088,7 +1088,9 @@ def test_no_number_of_nulls_outweighs_the_tag_of_a_union(kind, default, count):
     assert message_of(payload).json(Envelope).event == Created(tag="created", lines=[NewLine()] * count)
 
 
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
 @pytest.mark.parametrize("unknown_keys", [{}, {"before": 1, "after": 2, "reason": 3}])
+@pytest.mark.parametrize("other_status", [Literal["refunded"], Literal["refunded"] | Literal["voided"]])
 @pytest.mark.parametrize(
     ("status_type", "stored"),
     [
@@ -1097,26 +1099,71 @@ def test_no_number_of_nulls_outweighs_the_tag_of_a_union(kind, default, count):
         (Annotated[Literal["paid"], pydantic.BeforeValidator(str.lower)], "PAID"),
     ],
 )
-def test_a_union_is_renamed_for_a_member_that_pydantic_accepts(status_type, stored, unknown_keys):
+def test_the_alias_of_a_mismatching_member_takes_no_key(status_type, stored, other_status, unknown_keys, extra):
+    numbers = itertools.count()
+
     class Paid(BaseModel):
         status: status_type
         id: int = 0
-        name: str = Field("", serialization_alias="Name")
+        number: int = Field(default_factory=lambda: next(numbers))
 
-    class Refunded(BaseModel, extra="forbid"):
-        status: Literal["refunded"] | None
+    class Refunded(BaseModel, extra=extra):
+        status: other_status
         order_id: int = Field(serialization_alias="id")
-        title: str = Field("", serialization_alias="Name")
         before: int = 0
         after: int = 0
         reason: int = 0
 
     class Envelope(BaseModel):
         event: Refunded | Paid
-        earlier: "Envelope | None" = None
 
-    payload = json.dumps({"event": {"status": stored, "id": 5, "Name": "tea", **unknown_keys}}).encode()
+    payload = json.dumps({"event": {"status": stored, "id": 5, **unknown_keys}}).encode()
+    assert message_of(payload).json(Envelope).event == Paid(status="paid", id=5, number=0)
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+def test_a_validator_may_repair_the_tag_of_a_member(extra):
+    class Paid(BaseModel, extra=extra):
+        status: Literal["paid"]
+        id: int
+        name: str = Field("", serialization_alias="Name")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def lower_status(cls, fields):
+            return fields | {"status": fields["status"].lower()}
+
+    class Refund(BaseModel):
+        order_id: int = Field(serialization_alias="id")
+        amount: int
+
+    class Envelope(BaseModel):
+        event: Paid | Refund
+
+    payload = b'{"event":{"status":"PAID","id":5,"Name":"tea"}}'
     assert message_of(payload).json(Envelope).event == Paid(status="paid", id=5, name="tea")
+
+
+def test_a_validator_may_copy_the_tag_from_the_envelope():
+    class Created(BaseModel):
+        tag: Literal["created"]
+        id: int = 0
+        name: str = ""
+
+    class Deleted(BaseModel, extra="allow"):
+        tag: Literal["deleted"] = "deleted"
+        order_id: int = Field(0, serialization_alias="id")
+
+    class Envelope(BaseModel):
+        event: Deleted | Created = Field(discriminator="tag")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def copy_tag(cls, fields):
+            return {"event": fields["event"] | {"tag": fields["tag"]}}
+
+    payload = b'{"tag":"created","event":{"id":5,"name":"tea"}}'
+    assert message_of(payload).json(Envelope).event == Created(tag="created", id=5, name="tea")
 
 
 def test_a_list_of_a_shared_model_that_is_written_as_null_comes_back():
@@ -1129,3 +1176,15 @@ def test_a_list_of_a_shared_model_that_is_written_as_null_comes_back():
         spare: Cups = Cups()
 
     assert read_back(Tray(cups=[]), Tray).cups == []
+
+
+def test_outside_a_union_an_alias_does_not_stay_as_an_extra():
+    class Customer(BaseModel):
+        id: int
+
+    class Bill(BaseModel, extra="allow"):
+        number: int = Field(serialization_alias="id")
+        customer: Customer
+
+    bill = Bill(number=1, customer=Customer(id=2), note="paid")
+    assert read_back(bill, Bill) == bill
