@@ -55,6 +55,8 @@ class Renamed(NamedTuple):
 
     value: Any
     distance: int
+    read_keys: frozenset[str | int] = frozenset()
+    """The keys that pydantic reads from ``value``, if its schema is that of an object."""
 
 
 class AliasMap:
@@ -66,8 +68,6 @@ class AliasMap:
         self.fields: dict[int, list[AliasedField]] = {}
         """By the id of an object's schema."""
         self.ignoring_extras: set[int] = set()
-        self.read_keys: set[str | int] = set()
-        """The keys that pydantic reads from any of the objects."""
         self._writes_null: dict[int, bool] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
@@ -112,7 +112,6 @@ class AliasMap:
             fields = self.fields[id(schema)] = list(_fields_of(schema, config))
             if (schema.get("extra_behavior") or config.get("extra_fields_behavior")) in (None, "ignore"):
                 self.ignoring_extras.add(id(schema))
-            self.read_keys |= {path[0] for field in fields for path in field.read}
             unread = [key for field in fields for key in (field.written, field.name) if (key,) not in field.read]
             for key in unread:
                 self._unread_keys |= _search_terms(key)
@@ -180,7 +179,6 @@ class Renaming:
         self._takes_names = takes_names
         # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
         self._unions: dict[tuple[int, int], Renamed] = {}
-        self._enclosing_unions = 0
 
     def walk(self, value: Any, schema: Schema) -> Renamed:
         kind = schema["type"]
@@ -213,7 +211,7 @@ class Renaming:
         if not may_repair_input(wrapper):
             return renamed
         wrong_tags, rest = divmod(renamed.distance, _WRONG_TAG)
-        return Renamed(renamed.value, rest + wrong_tags * MISMATCH)
+        return renamed._replace(distance=rest + wrong_tags * MISMATCH)
 
     def _scalar(self, value: object, kind: str) -> Renamed:
         if kind in SCALARS and not self._takes_names:  # the walk that looks for foreign keys
@@ -233,10 +231,9 @@ class Renaming:
     def _union(self, value: Any, schema: Schema) -> Renamed:
         key = id(value), id(schema)
         if key not in self._unions:
-            self._enclosing_unions += 1
             candidates = [self.walk(value, member) for member in members_of(schema)]
-            self._enclosing_unions -= 1
-            self._unions[key] = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
+            closest = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
+            self._unions[key] = _with_keys_of_others(closest, candidates, value)
         return self._unions[key]
 
     def _array(self, items: list[Any], schema: Schema) -> Renamed:
@@ -257,7 +254,7 @@ class Renaming:
 
     def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
         fields = self.aliases.fields[id(schema)]
-        read_keys = {path[0] for field in fields for path in field.read}
+        read_keys = frozenset(path[0] for field in fields for path in field.read)
         sources = self._sources(given, fields, is_dataclass=schema["type"] == "dataclass-args")
         unknown = given.keys() - {source[0] for source in sources.values()}
         distance = MISMATCH * len(unknown)
@@ -297,10 +294,7 @@ class Renaming:
         for target, value in _with_forward_indexes(moved):
             if value_at(result, target) in (_ABSENT, None):  # a path may lead into the value of another field
                 result = with_value(result, target, value)
-        if self._enclosing_unions and distance >= MISMATCH:  # pydantic may select another member, which needs its keys
-            keys_of_others = (given.keys() - read_keys) & self.aliases.read_keys
-            result |= {key: given[key] for key in keys_of_others - result.keys()}
-        return Renamed(result, distance)
+        return Renamed(result, distance, read_keys)
 
     def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:
         """Where ``given`` has each field, by the field's name."""
@@ -341,6 +335,17 @@ class Renaming:
         if not is_as_written:
             return True
         return self.walk(given[field.name], field.schema).distance >= MISMATCH
+
+
+def _with_keys_of_others(closest: Renamed, candidates: list[Renamed], given: Any) -> Renamed:
+    """If the closest member of a union mismatches, pydantic may select another, which must still find its keys."""
+    if closest.distance < MISMATCH or not closest.read_keys:
+        return closest
+    possible_keys = {key for other in candidates if other.distance < _WRONG_TAG for key in other.read_keys}
+    keys_of_others = possible_keys - closest.read_keys
+    removed = given.keys() - closest.value.keys()
+    restored = {key: given[key] for key in removed & keys_of_others}
+    return closest._replace(value=closest.value | restored)
 
 
 def _is_masked(value: object) -> bool:

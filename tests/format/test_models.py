@@ -1178,13 +1178,31 @@ def test_a_list_of_a_shared_model_that_is_written_as_null_comes_back():
     assert read_back(Tray(cups=[]), Tray).cups == []
 
 
-def test_outside_a_union_an_alias_does_not_stay_as_an_extra():
-    class Customer(BaseModel):
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+@pytest.mark.parametrize("union", ["none", "tagged", "untagged", "nested"])
+def test_an_alias_stays_only_for_a_member_that_could_read_it(union, extra):
+    class Address(BaseModel, extra="allow"):
         id: int
 
-    class Bill(BaseModel, extra="allow"):
+    class Created(BaseModel, extra=extra):
+        tag: Literal["created"] = "created"
         number: int = Field(serialization_alias="id")
-        customer: Customer
+        address: Address
 
-    bill = Bill(number=1, customer=Customer(id=2), note="paid")
-    assert read_back(bill, Bill) == bill
+    class Deleted(BaseModel):
+        tag: Literal["deleted"]
+        id: int
+
+    kinds = {
+        "none": Created,
+        "tagged": Deleted | Created,
+        "untagged": Cups | Created,
+        "nested": Annotated[Deleted | Created, Field(discriminator="tag")] | str,
+    }
+
+    class Envelope(BaseModel):
+        id: int
+        event: kinds[union]
+
+    envelope = Envelope(id=1, event=Created(number=2, address=Address(id=3, floor=4)))
+    assert read_back(envelope, Envelope) == envelope
