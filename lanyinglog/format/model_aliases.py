@@ -36,8 +36,10 @@ _ABSENT = object()
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 MISMATCH = 10**12
 """The distance of an unknown key or a wrong shape. It exceeds that of all defaults in a payload."""
-_WRONG_TAG = MISMATCH**2
-"""It exceeds all other distances, because pydantic refuses a wrong tag unless a validator repairs it."""
+_MISSING_FIELD = MISMATCH**2
+"""The distance of an absent field that is required. It exceeds that of all unknown keys, which pydantic may ignore."""
+_WRONG_TAG = MISMATCH**3
+"""It exceeds all other distances, and rules out a member of a union."""
 _NULL_FOR_DEFAULT = 1_000
 """The distance of a null that stands for a default. An absent field that has a default counts 1."""
 
@@ -207,11 +209,13 @@ class Renaming:
         return Renamed(dict(zip(value, values.value, strict=True)), values.distance)
 
     def _wrapped(self, value: Any, wrapper: Schema, inner: Schema) -> Renamed:
+        """A wrong tag or a missing field that a validator may repair weighs no more than an unknown key."""
         renamed = self.walk(value, inner)
         if not may_repair_input(wrapper):
             return renamed
         wrong_tags, rest = divmod(renamed.distance, _WRONG_TAG)
-        return renamed._replace(distance=rest + wrong_tags * MISMATCH)
+        missing_fields, rest = divmod(rest, _MISSING_FIELD)
+        return renamed._replace(distance=rest + (wrong_tags + missing_fields) * MISMATCH)
 
     def _scalar(self, value: object, kind: str) -> Renamed:
         if kind in SCALARS and not self._takes_names:  # the walk that looks for foreign keys
@@ -263,7 +267,7 @@ class Renaming:
         for field in fields:
             source = sources.get(field.name)
             if source is None:
-                distance += 1 if field.schema["type"] == "default" else MISMATCH
+                distance += 1 if field.schema["type"] == "default" else _MISSING_FIELD
                 continue
             renamed = self.walk(value_at(given, source), field.schema)
             is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)

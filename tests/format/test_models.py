@@ -1206,3 +1206,21 @@ def test_an_alias_stays_only_for_a_member_that_could_read_it(union, extra):
 
     envelope = Envelope(id=1, event=Created(number=2, address=Address(id=3, floor=4)))
     assert read_back(envelope, Envelope) == envelope
+
+
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+def test_unknown_keys_do_not_outweigh_a_missing_field(extra):
+    class Sale(BaseModel):
+        id: int = 0
+
+    class Refund(BaseModel, extra=extra):
+        sale_id: int = Field(serialization_alias="id")
+        amount: int
+        currency: str
+        reason: str
+
+    class Envelope(BaseModel):
+        events: list[Refund] | list[Sale]
+
+    payload = b'{"events":[{"id":5,"amount":3,"currency":"EUR"}]}'
+    assert message_of(payload).json(Envelope).events == [Sale(id=5)]
