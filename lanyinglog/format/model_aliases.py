@@ -41,7 +41,7 @@ _MISSING_FIELD = MISMATCH**2
 _WRONG_TAG = MISMATCH**3
 """It exceeds all other distances, and rules out a member of a union."""
 _NULL_FOR_DEFAULT = 1_000
-"""The distance of a null that stands for a default. An absent field that has a default counts 1."""
+"""The distance of a null that stands for a default. An absent field that is optional counts 1."""
 
 
 class AliasedField(NamedTuple):
@@ -49,6 +49,7 @@ class AliasedField(NamedTuple):
     written: str
     read: list[KeyPath]
     schema: Schema
+    is_required: bool
     validation_changes_default: bool
 
 
@@ -148,7 +149,14 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
         if not read or config.get("validate_by_name") or config.get("populate_by_name"):
             read.append((name,))
         written = field.get("serialization_alias") or name
-        yield AliasedField(name, written, read, field["schema"], _may_change_default(field["schema"]))
+        is_required = _is_required(field, schema)
+        yield AliasedField(name, written, read, field["schema"], is_required, _may_change_default(field["schema"]))
+
+
+def _is_required(field: Schema, owner: Schema) -> bool:
+    if field["schema"]["type"] == "default":
+        return False
+    return bool(field.get("required", owner.get("total", True)))  # only a `TypedDict` has these
 
 
 def _may_change_default(schema: Schema) -> bool:
@@ -180,7 +188,8 @@ class Renaming:
         self.aliases = aliases
         self._takes_names = takes_names
         # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
-        self._unions: dict[tuple[int, int], Renamed] = {}
+        self._unions: dict[tuple[int, int, int], Renamed] = {}
+        self._missing_field = _MISSING_FIELD
 
     def walk(self, value: Any, schema: Schema) -> Renamed:
         kind = schema["type"]
@@ -210,12 +219,14 @@ class Renaming:
 
     def _wrapped(self, value: Any, wrapper: Schema, inner: Schema) -> Renamed:
         """A wrong tag or a missing field that a validator may repair weighs no more than an unknown key."""
-        renamed = self.walk(value, inner)
         if not may_repair_input(wrapper):
-            return renamed
+            return self.walk(value, inner)
+        outside = self._missing_field
+        self._missing_field = MISMATCH  # also for the unions inside, which select their members during the walk
+        renamed = self.walk(value, inner)
+        self._missing_field = outside
         wrong_tags, rest = divmod(renamed.distance, _WRONG_TAG)
-        missing_fields, rest = divmod(rest, _MISSING_FIELD)
-        return renamed._replace(distance=rest + (wrong_tags + missing_fields) * MISMATCH)
+        return renamed._replace(distance=rest + wrong_tags * MISMATCH)
 
     def _scalar(self, value: object, kind: str) -> Renamed:
         if kind in SCALARS and not self._takes_names:  # the walk that looks for foreign keys
@@ -233,7 +244,7 @@ class Renaming:
         return Renamed(json.dumps(renamed.value), renamed.distance)
 
     def _union(self, value: Any, schema: Schema) -> Renamed:
-        key = id(value), id(schema)
+        key = id(value), id(schema), self._missing_field
         if key not in self._unions:
             candidates = [self.walk(value, member) for member in members_of(schema)]
             closest = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
@@ -267,7 +278,7 @@ class Renaming:
         for field in fields:
             source = sources.get(field.name)
             if source is None:
-                distance += 1 if field.schema["type"] == "default" else _MISSING_FIELD
+                distance += self._missing_field if field.is_required else 1
                 continue
             renamed = self.walk(value_at(given, source), field.schema)
             is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)

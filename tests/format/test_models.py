@@ -1224,3 +1224,33 @@ def test_unknown_keys_do_not_outweigh_a_missing_field(extra):
 
     payload = b'{"events":[{"id":5,"amount":3,"currency":"EUR"}]}'
     assert message_of(payload).json(Envelope).events == [Sale(id=5)]
+
+
+@pytest.mark.parametrize("other", [str, Cups, list[Cups]])
+def test_an_optional_key_of_a_typed_dict_is_no_missing_field(other):
+    class Trace(TypedDict, total=False):
+        span: str
+
+    class Sale(BaseModel):
+        sale_id: int = Field(0, serialization_alias="saleId")
+        trace: Trace
+
+    class Envelope(BaseModel):
+        event: other | Sale
+
+    envelope = Envelope(event=Sale(sale_id=5, trace={}))
+    assert read_back(envelope, Envelope) == envelope
+
+
+def test_a_validator_outside_a_union_may_supply_a_missing_field():
+    class Card(BaseModel):
+        tag: Literal["card"]
+        last_four: str = Field("", serialization_alias="lastFour")
+
+    class Cash(BaseModel):
+        tag: Literal["cash"] = "cash"
+
+    class Payment(BaseModel):
+        method: Annotated[Card | Cash, pydantic.BeforeValidator(lambda method: {"tag": "card"} | method)]
+
+    assert message_of(b'{"method":{"lastFour":"1234"}}').json(Payment).method == Card(tag="card", last_four="1234")
