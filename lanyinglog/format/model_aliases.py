@@ -156,6 +156,8 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
 def _is_required(field: Schema, owner: Schema) -> bool:
     if field["schema"]["type"] == "default":
         return False
+    if field.get("init") is False:  # a dataclass sets such a field itself
+        return False
     return bool(field.get("required", owner.get("total", True)))  # only a `TypedDict` has these
 
 
@@ -278,7 +280,7 @@ class Renaming:
         for field in fields:
             source = sources.get(field.name)
             if source is None:
-                distance += self._missing_field if field.is_required else 1
+                distance += self._distance_without_source(given, field)
                 continue
             renamed = self.walk(value_at(given, source), field.schema)
             is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)
@@ -310,6 +312,13 @@ class Renaming:
             if value_at(result, target) in (_ABSENT, None):  # a path may lead into the value of another field
                 result = with_value(result, target, value)
         return Renamed(result, distance, read_keys)
+
+    def _distance_without_source(self, given: dict[str, Any], field: AliasedField) -> int:
+        if not field.is_required:
+            return 1
+        if any(value_at(given, path) is not _ABSENT for path in field.read):  # two fields may read the same key
+            return 1
+        return self._missing_field
 
     def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:
         """Where ``given`` has each field, by the field's name."""

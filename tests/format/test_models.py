@@ -1254,3 +1254,25 @@ def test_a_validator_outside_a_union_may_supply_a_missing_field():
         method: Annotated[Card | Cash, pydantic.BeforeValidator(lambda method: {"tag": "card"} | method)]
 
     assert message_of(b'{"method":{"lastFour":"1234"}}').json(Payment).method == Card(tag="card", last_four="1234")
+
+
+def test_a_field_that_needs_no_key_of_its_own_is_not_missing():
+    @pydantic.dataclasses.dataclass
+    class Line:
+        cups: int
+        total: int = Field(init=False, exclude=True)
+
+        def __post_init__(self):
+            self.total = 2 * self.cups
+
+    class Sale(BaseModel):
+        id: int
+        key: int = Field(validation_alias=AliasChoices("key", "id"), exclude=True)
+        till_id: int = Field(0, serialization_alias="tillId")
+        line: Line
+
+    class Envelope(BaseModel):
+        event: Cups | Sale
+
+    envelope = Envelope(event=Sale(id=1, till_id=5, line=Line(cups=1)))
+    assert read_back(envelope, Envelope) == envelope
