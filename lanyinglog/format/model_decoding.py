@@ -21,6 +21,7 @@ import msgspec
 from lanyinglog.format.model_aliases import AliasMap
 from lanyinglog.format.model_delegates import Decode, Delegate, decoder_with_delegates, delegate_to
 from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, as_written, dataclass_decoder
+from lanyinglog.format.model_renaming import rename
 from lanyinglog.format.models import TYPES_MAX, is_pydantic
 
 _NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
@@ -186,13 +187,13 @@ def _decode_part(kind: Any, parsed: object) -> Any:
 
 
 def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
-    renamed = aliases.rename(payload)
+    renamed = rename(aliases, payload)
     if renamed is payload:
         return validate(payload)
     try:
         return validate(renamed)
     except (ValueError, LookupError, TypeError, AttributeError):
-        without_names = aliases.rename(payload, takes_names=False)
+        without_names = rename(aliases, payload, takes_names=False)
         if without_names != renamed:  # a key of a foreign document may equal a field's name by chance
             return validate(without_names)
         with suppress(ValueError, LookupError, TypeError):  # the model's own validator may expect the written keys

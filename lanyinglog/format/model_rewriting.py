@@ -10,16 +10,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from lanyinglog.format.model_aliases import (
-    MISMATCH,
-    AliasedField,
-    AliasMap,
-    KeyPath,
-    Renamed,
-    Renaming,
-    value_at,
-    with_value,
-)
+from lanyinglog.format.model_aliases import AliasedField, AliasMap, KeyPath
+from lanyinglog.format.model_renaming import MISMATCH, Renamed, Renaming, value_at, with_value
 from lanyinglog.format.model_schemas import Schema
 
 _parse_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode

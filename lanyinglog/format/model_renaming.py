@@ -1,0 +1,304 @@
+"""Moves the fields of a JSON document from the keys that pydantic writes to the keys that it reads.
+
+A model is stored under its serialization aliases. pydantic reads only validation aliases, and silently gives any other
+field its default. The document is therefore walked along the type's core schema, and pydantic validates the result.
+
+A field is taken from the first of these that the document has: a key that pydantic reads, the key that it writes, and
+in a dataclass the field's name. If one field's written key is another's read key, the object's other keys tell which
+is meant.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from lanyinglog.format.model_aliases import ABSENT, OBJECTS, AliasedField, AliasMap, KeyPath, is_default
+from lanyinglog.format.model_schemas import (
+    INNER_SCHEMAS,
+    SCALARS,
+    Schema,
+    is_tag,
+    may_repair_input,
+    members_of,
+    values_of,
+)
+from lanyinglog.format.models import MASK
+
+MISMATCH = 10**12
+"""The distance of an unknown key or a wrong shape. It exceeds that of all defaults in a payload."""
+_MISSING_FIELD = MISMATCH**2
+"""The distance of an absent field that is required. It exceeds that of all unknown keys, which pydantic may ignore."""
+_WRONG_TAG = MISMATCH**3
+"""It exceeds all other distances, and rules out a member of a union."""
+_NULL_FOR_DEFAULT = 1_000
+"""The distance of a null that stands for a default. An absent field that is optional counts 1."""
+
+
+class Renamed(NamedTuple):
+    """``distance`` says how badly the value fits its schema, and so selects the member of a union."""
+
+    value: Any
+    distance: int
+    read_keys: frozenset[str | int] = frozenset()
+    """The keys that pydantic reads from ``value``, if its schema is that of an object."""
+
+
+def rename(aliases: AliasMap, payload: bytes, *, takes_names: bool = True) -> bytes:
+    """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
+    if not aliases.may_have_unread_keys(payload):
+        return payload
+    document = json.loads(payload)
+    renamed = Renaming(aliases, takes_names).walk(document, aliases.schema).value
+    if renamed == document:
+        return payload
+    return json.dumps(renamed).encode()
+
+
+class Renaming:
+    """One walk through a document, which it leaves unchanged."""
+
+    opaque: tuple[str, ...] = ("any", "function-plain")
+    """The types of schema at which the walk stops."""
+
+    def __init__(self, aliases: AliasMap, takes_names: bool) -> None:
+        self.aliases = aliases
+        self._takes_names = takes_names
+        # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
+        self._unions: dict[tuple[int, int, int], Renamed] = {}
+        self._missing_field = _MISSING_FIELD
+
+    def walk(self, value: Any, schema: Schema) -> Renamed:
+        kind = schema["type"]
+        if kind in self.opaque or (kind == "nullable" and value is None):
+            return Renamed(value, 0)
+        if kind == "definition-ref":
+            return self.walk(value, self.aliases.definitions[schema["schema_ref"]])
+        if kind == "literal":
+            return _unchanged(value, fits=value in values_of(schema["expected"]))
+        if kind == "json" and "schema" in schema and isinstance(value, str):
+            return self._embedded_json(value, schema["schema"])
+        if kind == "chain":
+            return self.walk(value, schema["steps"][0])
+        if "choices" in schema:
+            return self._union(value, schema)
+        for inner in INNER_SCHEMAS:
+            if isinstance(schema.get(inner), dict):
+                return self._wrapped(value, schema, schema[inner])
+        if isinstance(value, list):
+            return self._array(value, schema)
+        if not isinstance(value, dict) or (kind in SCALARS and not self._takes_names):
+            return self._scalar(value, kind)
+        if kind in OBJECTS:
+            return self._object(value, schema)
+        values = self._array(list(value.values()), {"items_schema": schema.get("values_schema")})
+        return Renamed(dict(zip(value, values.value, strict=True)), values.distance)
+
+    def _wrapped(self, value: Any, wrapper: Schema, inner: Schema) -> Renamed:
+        """A wrong tag or a missing field that a validator may repair weighs no more than an unknown key."""
+        if not may_repair_input(wrapper):
+            return self.walk(value, inner)
+        outside = self._missing_field
+        self._missing_field = MISMATCH  # also for the unions inside, which select their members during the walk
+        renamed = self.walk(value, inner)
+        self._missing_field = outside
+        wrong_tags, rest = divmod(renamed.distance, _WRONG_TAG)
+        return renamed._replace(distance=rest + wrong_tags * MISMATCH)
+
+    def _scalar(self, value: object, kind: str) -> Renamed:
+        if kind in SCALARS and not self._takes_names:  # the walk that looks for foreign keys
+            return _unchanged(value, fits=isinstance(value, SCALARS[kind]))
+        return _unchanged(value, fits=kind not in OBJECTS)
+
+    def _embedded_json(self, text: str, schema: Schema) -> Renamed:
+        try:
+            document = json.loads(text)
+        except ValueError:
+            return _unchanged(text, fits=False)
+        renamed = Renaming(self.aliases, self._takes_names).walk(document, schema)
+        if renamed.value == document:
+            return Renamed(text, renamed.distance)
+        return Renamed(json.dumps(renamed.value), renamed.distance)
+
+    def _union(self, value: Any, schema: Schema) -> Renamed:
+        key = id(value), id(schema), self._missing_field
+        if key not in self._unions:
+            candidates = [self.walk(value, member) for member in members_of(schema)]
+            closest = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
+            self._unions[key] = _with_keys_of_others(closest, candidates, value)
+        return self._unions[key]
+
+    def _array(self, items: list[Any], schema: Schema) -> Renamed:
+        by_position = schema.get("items_schema") or schema.get("arguments_schema")
+        if schema.get("type") == "named-tuple":
+            by_position = schema["fields"]
+        if not by_position:
+            return Renamed(items, MISMATCH * (len(items) + 1))
+        if isinstance(by_position, dict):
+            by_position = [by_position]
+        renamed = []
+        for position, item in enumerate(items):
+            item_schema = by_position[min(position, len(by_position) - 1)]
+            if "type" not in item_schema:  # a parameter of a named tuple
+                item_schema = item_schema["schema"]
+            renamed.append(self.walk(item, item_schema))
+        return Renamed([item.value for item in renamed], sum(item.distance for item in renamed))
+
+    def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
+        fields = self.aliases.fields[id(schema)]
+        read_keys = frozenset(path[0] for field in fields for path in field.read)
+        sources = self._sources(given, fields, is_dataclass=schema["type"] == "dataclass-args")
+        unknown = given.keys() - {source[0] for source in sources.values()}
+        distance = MISMATCH * len(unknown)
+        result = dict(given)
+        moved = []
+        for field in fields:
+            source = sources.get(field.name)
+            if source is None:
+                distance += self._distance_without_source(given, field)
+                continue
+            renamed = self.walk(value_at(given, source), field.schema)
+            is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)
+            if is_null_for_default:
+                distance += _NULL_FOR_DEFAULT  # another member of a union may allow None
+            elif renamed.distance and is_tag(field.schema):
+                distance += _WRONG_TAG
+            else:
+                distance += renamed.distance
+            if source in field.read:
+                result = with_value(result, source, renamed.value)
+                continue
+            if source != (field.written,):
+                distance += MISMATCH // 2  # another member of a union may have this key as its own
+            # The old key stays where it does no harm, because a validator of the model may look for it.
+            if source[0] in read_keys or id(schema) not in self.aliases.ignoring_extras:
+                result.pop(str(source[0]), None)
+            if is_null_for_default:
+                continue
+            target = min(field.read, key=len)
+            leads_into_another_field = len(target) > 1 and target[0] in given
+            if field.validation_changes_default and _is_masked(renamed.value):  # a mask must not become a secret
+                continue
+            if field.validation_changes_default or leads_into_another_field:
+                if is_default(renamed.value, field.schema):  # pydantic does not validate a default
+                    continue
+            moved.append((target, renamed.value))
+        for target, value in _with_forward_indexes(moved):
+            if value_at(result, target) in (ABSENT, None):  # a path may lead into the value of another field
+                result = with_value(result, target, value)
+        return Renamed(result, distance, read_keys)
+
+    def _distance_without_source(self, given: dict[str, Any], field: AliasedField) -> int:
+        if not field.is_required:
+            return 1
+        if any(value_at(given, path) is not ABSENT for path in field.read):  # two fields may read the same key
+            return 1
+        return self._missing_field
+
+    def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:
+        """Where ``given`` has each field, by the field's name."""
+        sources: dict[str, KeyPath] = {}
+        for field in fields:
+            for path in field.read:
+                if value_at(given, path) is not ABSENT:
+                    sources.setdefault(field.name, path)
+        written = {(field.written,) for field in fields}
+        if written.issuperset(sources.values()):  # no key shows that the object is in the form that pydantic reads
+            sources = {field.name: (field.written,) for field in fields if field.written in given}
+        candidates = [(field.name, field.written) for field in fields]
+        if self._takes_names and is_dataclass:  # msgspec writes a dataclass by its names
+            candidates += [(field.name, field.name) for field in fields]
+        taken = {source[0] for source in sources.values()}
+        for name, key in candidates:
+            if name not in sources and key in given and key not in taken:
+                sources[name] = (key,)
+                taken.add(key)
+        if not self._takes_names:
+            is_as_written = given.keys() == {field.written for field in fields}
+            for field in fields:
+                source = sources.get(field.name)
+                if source is not None and self._may_be_foreign(given, source, field, is_as_written=is_as_written):
+                    del sources[field.name]
+        return sources
+
+    def _may_be_foreign(
+        self, given: dict[str, Any], source: KeyPath, field: AliasedField, *, is_as_written: bool
+    ) -> bool:
+        """Whether ``source`` may mean something else than ``field``, in a document that another program has written."""
+        if source in field.read:
+            return False
+        if any(path[:1] == source for path in field.read):  # it is the start of the field's own path
+            return True
+        if source != (field.name,):  # a serialization alias does not match by chance
+            return False
+        if not is_as_written:
+            return True
+        return self.walk(given[field.name], field.schema).distance >= MISMATCH
+
+
+def _with_keys_of_others(closest: Renamed, candidates: list[Renamed], given: Any) -> Renamed:
+    """If the closest member of a union mismatches, pydantic may select another, which must still find its keys."""
+    if closest.distance < MISMATCH or not closest.read_keys:
+        return closest
+    possible_keys = {key for other in candidates if other.distance < _WRONG_TAG for key in other.read_keys}
+    keys_of_others = possible_keys - closest.read_keys
+    removed = given.keys() - closest.value.keys()
+    restored = {key: given[key] for key in removed & keys_of_others}
+    return closest._replace(value=closest.value | restored)
+
+
+def _is_masked(value: object) -> bool:
+    """Whether ``value`` has nothing but the masks that pydantic writes for secrets."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        return bool(value) and all(map(_is_masked, value))
+    return value == MASK.decode()
+
+
+def _unchanged(value: object, *, fits: bool) -> Renamed:
+    if fits:
+        return Renamed(value, 0)
+    return Renamed(value, MISMATCH)
+
+
+def value_at(value: Any, path: KeyPath) -> Any:
+    for step in path:
+        if not isinstance(value, dict | list):
+            return ABSENT
+        try:
+            value = value[step]  # type: ignore[index]  # a list refuses a key with `TypeError`
+        except (LookupError, TypeError):
+            return ABSENT
+    return value
+
+
+def _with_forward_indexes(moved: list[tuple[KeyPath, Any]]) -> Iterator[tuple[KeyPath, Any]]:
+    """Places what is read from the end of a new list behind what is read from its start."""
+    for path, value in moved:
+        steps = list(path)
+        for depth, step in enumerate(path):
+            if isinstance(step, int) and step < 0:
+                siblings = [other[depth] for other, _ in moved if other[:depth] == path[:depth] and other[depth:]]
+                indexes = [index for index in siblings if isinstance(index, int)]
+                length = max(-1, *indexes) + 1 - min(indexes)
+                steps[depth] = length + step
+        yield tuple(steps), value
+
+
+def with_value(container: Any, path: KeyPath, value: object) -> Any:
+    """A copy of ``container`` that has ``value`` at ``path``."""
+    if not path:
+        return value
+    step = path[0]
+    inner = with_value(value_at(container, (step,)), path[1:], value)
+    if isinstance(step, str):
+        if not isinstance(container, dict):
+            container = {}
+        return container | {step: inner}
+    if not isinstance(container, list):
+        container = []
+    items = container + [None] * (step + 1 - len(container))
+    items[step] = inner
+    return items

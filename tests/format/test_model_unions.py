@@ -1,0 +1,250 @@
+"""A union in a pydantic model. Its value is renamed for one member before pydantic selects one."""
+
+import itertools
+import json
+from typing import Annotated, Literal
+
+import pydantic
+import pytest
+from pydantic import AliasChoices, BaseModel, Field
+from typing_extensions import TypedDict
+
+from lanyinglog.format.content import as_json, encode_payload
+
+
+class Cups(BaseModel, extra="forbid"):
+    cup_count: int = Field(1, serialization_alias="cupCount")
+
+
+def read(payload, kind):
+    return as_json(payload, 1, kind)
+
+
+def read_back(value, kind):
+    payload, _ = encode_payload(value, None)
+    return read(payload, kind)
+
+
+@pytest.mark.parametrize("discriminator", [None, "tag"])
+@pytest.mark.parametrize("unknown", [None, {}])
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+def test_unknown_keys_do_not_outweigh_the_tag_of_a_union(extra, unknown, discriminator):
+    class Created(BaseModel):
+        tag: Literal["created"] = "created"
+        id: int
+        name: str = Field("", serialization_alias="Name")
+
+    class Changed(BaseModel, extra=extra):
+        tag: Literal["changed"] = "changed"
+        order_id: int = Field(0, serialization_alias="id")
+        title: str = Field("", serialization_alias="Name")
+        before: Cups = Field(Cups(), serialization_alias="Before")
+        after: Cups = Field(Cups(), serialization_alias="After")
+
+    class Envelope(BaseModel):
+        event: Created | Changed = Field(discriminator=discriminator)
+
+    event = {"tag": "created", "id": 5, "Name": "tea", "Before": unknown, "After": unknown}
+    assert read(json.dumps({"event": event}).encode(), Envelope).event == Created(id=5, name="tea")
+
+
+@pytest.mark.parametrize("count", [1, 10, 1_000])
+@pytest.mark.parametrize(("kind", "default"), [(list[str], []), (Literal["tea"], "tea"), (Cups, Cups())])
+def test_no_number_of_nulls_outweighs_the_tag_of_a_union(kind, default, count):
+    class NewLine(BaseModel):
+        detail: kind = Field(default, serialization_alias="Detail")
+
+    class ChangedLine(BaseModel):
+        detail: kind | None = Field(None, serialization_alias="Detail")
+
+    class Created(BaseModel):
+        tag: Literal["created"]
+        lines: list[NewLine]
+
+    class Changed(BaseModel):
+        tag: Literal["changed"]
+        lines: list[ChangedLine]
+
+    class Envelope(BaseModel):
+        event: Changed | Created
+
+    payload = json.dumps({"event": {"tag": "created", "lines": [{"Detail": None}] * count}}).encode()
+    assert read(payload, Envelope).event == Created(tag="created", lines=[NewLine()] * count)
+
+
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+@pytest.mark.parametrize("unknown_keys", [{}, {"before": 1, "after": 2, "reason": 3}])
+@pytest.mark.parametrize("other_status", [Literal["refunded"], Literal["refunded"] | Literal["voided"]])
+@pytest.mark.parametrize(
+    ("status_type", "stored"),
+    [
+        (Literal["paid"] | None, "paid"),
+        (Annotated[Literal["paid"], pydantic.AfterValidator(str)], "paid"),
+        (Annotated[Literal["paid"], pydantic.BeforeValidator(str.lower)], "PAID"),
+    ],
+)
+def test_the_alias_of_a_mismatching_member_takes_no_key(status_type, stored, other_status, unknown_keys, extra):
+    numbers = itertools.count()
+
+    class Paid(BaseModel):
+        status: status_type
+        id: int = 0
+        number: int = Field(default_factory=lambda: next(numbers))
+
+    class Refunded(BaseModel, extra=extra):
+        status: other_status
+        order_id: int = Field(serialization_alias="id")
+        before: int = 0
+        after: int = 0
+        reason: int = 0
+
+    class Envelope(BaseModel):
+        event: Refunded | Paid
+
+    payload = json.dumps({"event": {"status": stored, "id": 5, **unknown_keys}}).encode()
+    assert read(payload, Envelope).event == Paid(status="paid", id=5, number=0)
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+def test_a_validator_may_repair_the_tag_of_a_member(extra):
+    class Paid(BaseModel, extra=extra):
+        status: Literal["paid"]
+        id: int
+        name: str = Field("", serialization_alias="Name")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def lower_status(cls, fields):
+            return fields | {"status": fields["status"].lower()}
+
+    class Refund(BaseModel):
+        order_id: int = Field(serialization_alias="id")
+        amount: int
+
+    class Envelope(BaseModel):
+        event: Paid | Refund
+
+    payload = b'{"event":{"status":"PAID","id":5,"Name":"tea"}}'
+    assert read(payload, Envelope).event == Paid(status="paid", id=5, name="tea")
+
+
+def test_a_validator_may_copy_the_tag_from_the_envelope():
+    class Created(BaseModel):
+        tag: Literal["created"]
+        id: int = 0
+        name: str = ""
+
+    class Deleted(BaseModel, extra="allow"):
+        tag: Literal["deleted"] = "deleted"
+        order_id: int = Field(0, serialization_alias="id")
+
+    class Envelope(BaseModel):
+        event: Deleted | Created = Field(discriminator="tag")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def copy_tag(cls, fields):
+            return {"event": fields["event"] | {"tag": fields["tag"]}}
+
+    payload = b'{"tag":"created","event":{"id":5,"name":"tea"}}'
+    assert read(payload, Envelope).event == Created(tag="created", id=5, name="tea")
+
+
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+@pytest.mark.parametrize("union", ["none", "tagged", "untagged", "nested"])
+def test_an_alias_stays_only_for_a_member_that_could_read_it(union, extra):
+    class Address(BaseModel, extra="allow"):
+        id: int
+
+    class Created(BaseModel, extra=extra):
+        tag: Literal["created"] = "created"
+        number: int = Field(serialization_alias="id")
+        address: Address
+
+    class Deleted(BaseModel):
+        tag: Literal["deleted"]
+        id: int
+
+    kinds = {
+        "none": Created,
+        "tagged": Deleted | Created,
+        "untagged": Cups | Created,
+        "nested": Annotated[Deleted | Created, Field(discriminator="tag")] | str,
+    }
+
+    class Envelope(BaseModel):
+        id: int
+        event: kinds[union]
+
+    envelope = Envelope(id=1, event=Created(number=2, address=Address(id=3, floor=4)))
+    assert read_back(envelope, Envelope) == envelope
+
+
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+def test_unknown_keys_do_not_outweigh_a_missing_field(extra):
+    class Sale(BaseModel):
+        id: int = 0
+
+    class Refund(BaseModel, extra=extra):
+        sale_id: int = Field(serialization_alias="id")
+        amount: int
+        currency: str
+        reason: str
+
+    class Envelope(BaseModel):
+        events: list[Refund] | list[Sale]
+
+    payload = b'{"events":[{"id":5,"amount":3,"currency":"EUR"}]}'
+    assert read(payload, Envelope).events == [Sale(id=5)]
+
+
+@pytest.mark.parametrize("other", [str, Cups, list[Cups]])
+def test_an_optional_key_of_a_typed_dict_is_no_missing_field(other):
+    class Trace(TypedDict, total=False):
+        span: str
+
+    class Sale(BaseModel):
+        sale_id: int = Field(0, serialization_alias="saleId")
+        trace: Trace
+
+    class Envelope(BaseModel):
+        event: other | Sale
+
+    envelope = Envelope(event=Sale(sale_id=5, trace={}))
+    assert read_back(envelope, Envelope) == envelope
+
+
+def test_a_validator_outside_a_union_may_supply_a_missing_field():
+    class Card(BaseModel):
+        tag: Literal["card"]
+        last_four: str = Field("", serialization_alias="lastFour")
+
+    class Cash(BaseModel):
+        tag: Literal["cash"] = "cash"
+
+    class Payment(BaseModel):
+        method: Annotated[Card | Cash, pydantic.BeforeValidator(lambda method: {"tag": "card"} | method)]
+
+    assert read(b'{"method":{"lastFour":"1234"}}', Payment).method == Card(tag="card", last_four="1234")
+
+
+def test_a_field_that_needs_no_key_of_its_own_is_not_missing():
+    @pydantic.dataclasses.dataclass
+    class Line:
+        cups: int
+        total: int = Field(init=False, exclude=True)
+
+        def __post_init__(self):
+            self.total = 2 * self.cups
+
+    class Sale(BaseModel):
+        id: int
+        key: int = Field(validation_alias=AliasChoices("key", "id"), exclude=True)
+        till_id: int = Field(0, serialization_alias="tillId")
+        line: Line
+
+    class Envelope(BaseModel):
+        event: Cups | Sale
+
+    envelope = Envelope(event=Sale(id=1, till_id=5, line=Line(cups=1)))
+    assert read_back(envelope, Envelope) == envelope
