@@ -24,6 +24,9 @@ class AliasedField(NamedTuple):
     read: list[KeyPath]
     schema: Schema
     is_required: bool
+    is_set_by_class: bool
+    """Whether it is a dataclass's field with ``init=False``."""
+    is_excluded: bool
     validation_changes_default: bool
 
 
@@ -108,14 +111,20 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
         if not read or config.get("validate_by_name") or config.get("populate_by_name"):
             read.append((name,))
         written = field.get("serialization_alias") or name
-        is_required = _is_required(field, schema)
-        yield AliasedField(name, written, read, field["schema"], is_required, _may_change_default(field["schema"]))
+        yield AliasedField(
+            name,
+            written,
+            read,
+            field["schema"],
+            is_required=_is_required(field, schema),
+            is_set_by_class=field.get("init") is False,
+            is_excluded=bool(field.get("serialization_exclude")),
+            validation_changes_default=_may_change_default(field["schema"]),
+        )
 
 
 def _is_required(field: Schema, owner: Schema) -> bool:
     if field["schema"]["type"] == "default":
-        return False
-    if field.get("init") is False:  # a dataclass sets such a field itself
         return False
     return bool(field.get("required", owner.get("total", True)))  # only a `TypedDict` has these
 

@@ -192,9 +192,12 @@ class Renaming:
     def _distance_without_source(self, given: dict[str, Any], field: AliasedField) -> int:
         if not field.is_required:
             return 1
-        if any(value_at(given, path) is not ABSENT for path in field.read):  # two fields may read the same key
+        reads_key_of_another = any(value_at(given, path) is not ABSENT for path in field.read)
+        if not field.is_set_by_class and not reads_key_of_another:
+            return self._missing_field
+        if field.is_excluded:
             return 1
-        return self._missing_field
+        return MISMATCH // 2  # pydantic accepts the object, but this member would have written the field
 
     def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:
         """Where ``given`` has each field, by the field's name."""

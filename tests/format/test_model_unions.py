@@ -248,3 +248,23 @@ def test_a_field_that_needs_no_key_of_its_own_is_not_missing():
 
     envelope = Envelope(event=Sale(id=1, till_id=5, line=Line(cups=1)))
     assert read_back(envelope, Envelope) == envelope
+
+
+def test_a_member_loses_if_a_field_that_it_always_writes_is_absent():
+    @pydantic.dataclasses.dataclass
+    class Line:
+        cups: int = Field(serialization_alias="count")
+        total: int = Field(init=False)
+
+        def __post_init__(self):
+            self.total = 2 * self.cups
+
+    class Stock(BaseModel):
+        count: int
+        note: str = ""
+        shelf: int = 0
+
+    class Envelope(BaseModel):
+        event: Line | Stock
+
+    assert read(b'{"event":{"count":3}}', Envelope).event == Stock(count=3)
