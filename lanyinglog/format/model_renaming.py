@@ -32,6 +32,8 @@ _MISSING_FIELD = MISMATCH**2
 """The distance of an absent field that is required. It exceeds that of all unknown keys, which pydantic may ignore."""
 _WRONG_TAG = MISMATCH**3
 """It exceeds all other distances, and rules out a member of a union."""
+_UNWRITTEN_FIELD = 1_000_000
+"""The distance of an absent field that pydantic does not need, but would have written."""
 _NULL_FOR_DEFAULT = 1_000
 """The distance of a null that stands for a default. An absent field that is optional counts 1."""
 
@@ -197,7 +199,7 @@ class Renaming:
             return self._missing_field
         if field.is_excluded:
             return 1
-        return MISMATCH // 2  # pydantic accepts the object, but this member would have written the field
+        return _UNWRITTEN_FIELD
 
     def _sources(self, given: dict[str, Any], fields: list[AliasedField], *, is_dataclass: bool) -> dict[str, KeyPath]:
         """Where ``given`` has each field, by the field's name."""

@@ -268,3 +268,20 @@ def test_a_member_loses_if_a_field_that_it_always_writes_is_absent():
         event: Line | Stock
 
     assert read(b'{"event":{"count":3}}', Envelope).event == Stock(count=3)
+
+
+@pytest.mark.parametrize("count", [1, 10, 1_000])
+def test_the_length_of_a_list_does_not_select_the_member(count):
+    class Line(BaseModel):
+        id: int
+        key: int = Field(validation_alias=AliasChoices("key", "id"))
+
+    class Sale(BaseModel):
+        till_id: int = Field(0, serialization_alias="tillId")
+        lines: list[Line]
+
+    class Envelope(BaseModel):
+        event: Sale | Cups
+
+    payload = json.dumps({"event": {"tillId": 5, "lines": [{"id": 1}] * count}}).encode()
+    assert read(payload, Envelope).event == Sale(till_id=5, lines=[Line(id=1)] * count)
