@@ -43,8 +43,27 @@ class Renamed(NamedTuple):
 
     value: Any
     distance: int
-    read_keys: frozenset[str | int] = frozenset()
-    """The keys that pydantic reads from ``value``, if its schema is that of an object."""
+
+
+class _RemovedKey(NamedTuple):
+    key: str
+    given: dict[str, Any]
+    renamed: dict[str, Any]
+
+
+class _KeyUse(NamedTuple):
+    """What a walk has done with the keys of a document's objects, at any depth."""
+
+    read: set[tuple[int, str | int]]
+    """The keys that pydantic reads where they are, each after the id of its object."""
+    removed: list[_RemovedKey]
+
+
+class _Member(NamedTuple):
+    """The result of a walk along one member of a union."""
+
+    renamed: Renamed
+    key_use: _KeyUse
 
 
 def rename(aliases: AliasMap, payload: bytes, *, takes_names: bool = True) -> bytes:
@@ -68,7 +87,8 @@ class Renaming:
         self.aliases = aliases
         self._takes_names = takes_names
         # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
-        self._unions: dict[tuple[int, int, int], Renamed] = {}
+        self._unions: dict[tuple[int, int, int], _Member] = {}
+        self._key_use = _KeyUse(set(), [])
         self._missing_field = _MISSING_FIELD
 
     def walk(self, value: Any, schema: Schema) -> Renamed:
@@ -126,10 +146,21 @@ class Renaming:
     def _union(self, value: Any, schema: Schema) -> Renamed:
         key = id(value), id(schema), self._missing_field
         if key not in self._unions:
-            candidates = [self.walk(value, member) for member in members_of(schema)]
-            closest = min(candidates, key=lambda renamed: (renamed.distance, renamed.value != value))
-            self._unions[key] = _with_keys_of_others(closest, candidates, value)
-        return self._unions[key]
+            members = [self._member(value, member) for member in members_of(schema)]
+            closest = min(members, key=lambda member: (member.renamed.distance, member.renamed.value != value))
+            _restore_keys_of_others(closest, members)
+            self._unions[key] = closest
+        renamed, key_use = self._unions[key]
+        self._key_use.read.update(key_use.read)
+        self._key_use.removed.extend(key_use.removed)
+        return renamed
+
+    def _member(self, value: Any, schema: Schema) -> _Member:
+        outside = self._key_use
+        inside = self._key_use = _KeyUse(set(), [])
+        renamed = self.walk(value, schema)
+        self._key_use = outside
+        return _Member(renamed, inside)
 
     def _array(self, items: list[Any], schema: Schema) -> Renamed:
         by_position = schema.get("items_schema") or schema.get("arguments_schema")
@@ -149,7 +180,7 @@ class Renaming:
 
     def _object(self, given: dict[str, Any], schema: Schema) -> Renamed:
         fields = self.aliases.fields[id(schema)]
-        read_keys = frozenset(path[0] for field in fields for path in field.read)
+        read_keys = {path[0] for field in fields for path in field.read}
         sources = self._sources(given, fields, is_dataclass=schema["type"] == "dataclass-args")
         unknown = given.keys() - {source[0] for source in sources.values()}
         distance = MISMATCH * len(unknown)
@@ -189,7 +220,10 @@ class Renaming:
         for target, value in _with_forward_indexes(moved):
             if value_at(result, target) in (ABSENT, None):  # a path may lead into the value of another field
                 result = with_value(result, target, value)
-        return Renamed(result, distance, read_keys)
+        self._key_use.read.update((id(given), key) for key in read_keys & given.keys())
+        removed_keys = given.keys() - result.keys() - read_keys
+        self._key_use.removed.extend(_RemovedKey(key, given, result) for key in removed_keys)
+        return Renamed(result, distance)
 
     def _distance_without_source(self, given: dict[str, Any], field: AliasedField) -> int:
         if not field.is_required:
@@ -242,15 +276,14 @@ class Renaming:
         return self.walk(given[field.name], field.schema).distance >= MISMATCH
 
 
-def _with_keys_of_others(closest: Renamed, candidates: list[Renamed], given: Any) -> Renamed:
+def _restore_keys_of_others(closest: _Member, members: list[_Member]) -> None:
     """If the closest member of a union mismatches, pydantic may select another, which must still find its keys."""
-    if closest.distance < MISMATCH or not closest.read_keys:
-        return closest
-    possible_keys = {key for other in candidates if other.distance < _WRONG_TAG for key in other.read_keys}
-    keys_of_others = possible_keys - closest.read_keys
-    removed = given.keys() - closest.value.keys()
-    restored = {key: given[key] for key in removed & keys_of_others}
-    return closest._replace(value=closest.value | restored)
+    if closest.renamed.distance < MISMATCH:
+        return
+    others = [member for member in members if member is not closest and member.renamed.distance < _MISSING_FIELD]
+    for key, given, renamed in closest.key_use.removed:
+        if any((id(given), key) in other.key_use.read for other in others):
+            renamed[key] = given[key]
 
 
 def _is_masked(value: object) -> bool:

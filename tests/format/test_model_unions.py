@@ -285,3 +285,51 @@ def test_the_length_of_a_list_does_not_select_the_member(count):
 
     payload = json.dumps({"event": {"tillId": 5, "lines": [{"id": 1}] * count}}).encode()
     assert read(payload, Envelope).event == Sale(till_id=5, lines=[Line(id=1)] * count)
+
+
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+def test_the_alias_of_a_mismatching_member_takes_no_key_at_any_depth(extra):
+    class Sale(BaseModel):
+        id: int = 0
+
+    class Refund(BaseModel, extra=extra):
+        sale_id: int = Field(serialization_alias="id")
+        amount: int
+        currency: str
+        reason: str
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def accept(cls, fields):
+            return fields
+
+    class Sales(BaseModel):
+        by_till: dict[str, list[Sale]]
+
+    class Refunds(BaseModel):
+        by_till: dict[str, list[Refund | str]]
+
+    class Envelope(BaseModel):
+        event: Refunds | Sales
+
+    payload = b'{"event":{"by_till":{"a":[{"id":5,"amount":3,"currency":"EUR"}]}}}'
+    assert read(payload, Envelope).event == Sales(by_till={"a": [Sale(id=5)]})
+
+
+def test_no_key_stays_for_a_member_that_lacks_a_required_field():
+    class Details(BaseModel, extra="allow"):
+        pass
+
+    class Created(BaseModel, extra="forbid"):
+        number: int = Field(serialization_alias="id")
+        details: Details
+
+    class Deleted(BaseModel):
+        id: int
+        reason: str
+
+    class Envelope(BaseModel):
+        event: Created | Deleted
+
+    envelope = Envelope(event=Created(number=2, details=Details(floor=1)))
+    assert read_back(envelope, Envelope) == envelope
