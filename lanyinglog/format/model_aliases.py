@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_schemas import NO_SCHEMAS, Schema, may_write_null
+from lanyinglog.format.model_schemas import NO_SCHEMAS, Schema, may_write_null, validator_of
 from lanyinglog.format.models import MASK, to_builtins
 
 KeyPath = tuple[str | int, ...]
@@ -39,6 +39,7 @@ class AliasMap:
         self.fields: dict[int, list[AliasedField]] = {}
         """By the id of an object's schema."""
         self.ignoring_extras: set[int] = set()
+        self._validators: dict[int, Any] = {}
         self._writes_null: dict[int, bool] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
@@ -60,6 +61,15 @@ class AliasMap:
         if key not in self._writes_null:
             self._writes_null[key] = may_write_null(field.schema, self.definitions)
         return not self._writes_null[key]
+
+    def accepts(self, member: Schema, value: object) -> bool:
+        """Whether pydantic reads ``value`` as this member of a union."""
+        with suppress(Exception):  # a validator may fail in any way on another member's value
+            if id(member) not in self._validators:
+                self._validators[id(member)] = validator_of(member, self.definitions)
+            self._validators[id(member)].validate_json(json.dumps(value))
+            return True
+        return False
 
     def _collect(self, part: object, config: Schema) -> None:
         if isinstance(part, list | tuple):

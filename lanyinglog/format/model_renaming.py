@@ -62,6 +62,7 @@ class _KeyUse(NamedTuple):
 class _Member(NamedTuple):
     """The result of a walk along one member of a union."""
 
+    schema: Schema
     renamed: Renamed
     key_use: _KeyUse
 
@@ -148,19 +149,31 @@ class Renaming:
         if key not in self._unions:
             members = [self._member(value, member) for member in members_of(schema)]
             closest = min(members, key=lambda member: (member.renamed.distance, member.renamed.value != value))
-            _restore_keys_of_others(closest, members)
+            self._restore_keys_of_others(closest, members)
             self._unions[key] = closest
-        renamed, key_use = self._unions[key]
+        _, renamed, key_use = self._unions[key]
         self._key_use.read.update(key_use.read)
         self._key_use.removed.extend(key_use.removed)
         return renamed
+
+    def _restore_keys_of_others(self, closest: _Member, members: list[_Member]) -> None:
+        """Unless the closest member of a union fits, pydantic may select another, which must still find its keys."""
+        possible = [member for member in members if member.renamed.distance < _MISSING_FIELD]
+        read_by_others = {key for member in possible if member is not closest for key in member.key_use.read}
+        needed = [removed for removed in closest.key_use.removed if (id(removed.given), removed.key) in read_by_others]
+        if not needed:  # first, because asking pydantic runs the member's validators once more
+            return
+        if closest.renamed.distance < MISMATCH and self.aliases.accepts(closest.schema, closest.renamed.value):
+            return
+        for key, given, renamed in needed:
+            renamed[key] = given[key]
 
     def _member(self, value: Any, schema: Schema) -> _Member:
         outside = self._key_use
         inside = self._key_use = _KeyUse(set(), [])
         renamed = self.walk(value, schema)
         self._key_use = outside
-        return _Member(renamed, inside)
+        return _Member(schema, renamed, inside)
 
     def _array(self, items: list[Any], schema: Schema) -> Renamed:
         by_position = schema.get("items_schema") or schema.get("arguments_schema")
@@ -273,17 +286,8 @@ class Renaming:
             return False
         if not is_as_written:
             return True
-        return self.walk(given[field.name], field.schema).distance >= MISMATCH
-
-
-def _restore_keys_of_others(closest: _Member, members: list[_Member]) -> None:
-    """If the closest member of a union mismatches, pydantic may select another, which must still find its keys."""
-    if closest.renamed.distance < MISMATCH:
-        return
-    others = [member for member in members if member is not closest and member.renamed.distance < _MISSING_FIELD]
-    for key, given, renamed in closest.key_use.removed:
-        if any((id(given), key) in other.key_use.read for other in others):
-            renamed[key] = given[key]
+        trial = self._member(given[field.name], field.schema)  # `_object` walks it again, and then records its keys
+        return trial.renamed.distance >= MISMATCH
 
 
 def _is_masked(value: object) -> bool:

@@ -46,6 +46,10 @@ def may_repair_input(schema: Schema) -> bool:
     return schema.get("on_error") in ("omit", "default")
 
 
+def validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
+    return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions))
+
+
 def _with_definitions(part: Schema, definitions: dict[str, Schema]) -> Schema:
     """A part only refers to a type that is recursive, or is used twice."""
     return {"type": "definitions", "schema": part, "definitions": list(definitions.values())}
@@ -57,7 +61,7 @@ def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
         return True
     core = sys.modules["pydantic_core"]
     with suppress(Exception):  # a validator that does not expect null may fail in any way
-        value = core.SchemaValidator(_with_definitions(schema, definitions)).validate_json("null")
+        value = validator_of(schema, definitions).validate_json("null")
         # pydantic calls a `field_serializer` only for a field of an object.
         owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
         serializer = core.SchemaSerializer(_with_definitions(owner, definitions))

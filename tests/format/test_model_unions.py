@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import tracemalloc
 from typing import Annotated, Literal
 
 import pydantic
@@ -333,3 +334,42 @@ def test_no_key_stays_for_a_member_that_lacks_a_required_field():
 
     envelope = Envelope(event=Created(number=2, details=Details(floor=1)))
     assert read_back(envelope, Envelope) == envelope
+
+
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+@pytest.mark.parametrize("amount", [2.5, -1, "all", None])
+def test_a_member_that_pydantic_refuses_takes_no_key(amount, extra):
+    class Refund(BaseModel, extra=extra):
+        sale_id: int = Field(serialization_alias="id")
+        amount: int = Field(ge=0)
+
+    class Sale(BaseModel):
+        id: int = 0
+        amount: float | str | None
+        note: str = ""
+
+    class Envelope(BaseModel):
+        event: Refund | Sale
+
+    payload = json.dumps({"event": {"id": 5, "amount": amount}}).encode()
+    assert read(payload, Envelope).event == Sale(id=5, amount=amount)
+    refund = Envelope(event=Refund(sale_id=5, amount=2))
+    assert read_back(refund, Envelope) == refund
+
+
+def test_the_memory_for_an_invalid_recursive_union_does_not_double_with_each_level():
+    class Node(BaseModel, extra="forbid"):
+        size: int = Field(0, validation_alias="Size", ge=0)
+        child: "Node | int" = Field(0, validation_alias="Child")
+
+    node = {"size": -1, "child": 0}
+    for _ in range(20):
+        node = {"size": 1, "child": node}
+    tracemalloc.start()
+    try:
+        with pytest.raises(ValueError, match="validation error"):
+            read(json.dumps(node).encode(), Node)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 5_000_000
