@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_aliases import ABSENT, OBJECTS, AliasedField, AliasMap, KeyPath, is_default
@@ -148,25 +149,39 @@ class Renaming:
         key = id(value), id(schema), self._missing_field
         if key not in self._unions:
             members = [self._member(value, member) for member in members_of(schema)]
-            closest = min(members, key=lambda member: (member.renamed.distance, member.renamed.value != value))
-            self._restore_keys_of_others(closest, members)
-            self._unions[key] = closest
+            self._unions[key] = self._select(value, schema, members)
         _, renamed, key_use = self._unions[key]
         self._key_use.read.update(key_use.read)
         self._key_use.removed.extend(key_use.removed)
         return renamed
 
-    def _restore_keys_of_others(self, closest: _Member, members: list[_Member]) -> None:
-        """Unless the closest member of a union fits, pydantic may select another, which must still find its keys."""
-        possible = [member for member in members if member.renamed.distance < _MISSING_FIELD]
-        read_by_others = {key for member in possible if member is not closest for key in member.key_use.read}
-        needed = [removed for removed in closest.key_use.removed if (id(removed.given), removed.key) in read_by_others]
-        if not needed:  # first, because asking pydantic runs the member's validators once more
-            return
-        if closest.renamed.distance < MISMATCH and self.aliases.accepts(closest.schema, closest.renamed.value):
-            return
+    def _select(self, value: Any, union: Schema, members: list[_Member]) -> _Member:
+        """pydantic may select another member than the closest, and that one must still find its keys."""
+        closest = min(members, key=lambda member: (member.renamed.distance, member.renamed.value != value))
+        needed = _keys_that_others_need(closest, members)
+        if not needed:  # first, because the other questions run the application's functions once more
+            return closest
+        prescribed = self._prescribed_member(value, union, members)
+        if prescribed is not None:
+            return prescribed
+        if closest.renamed.distance < MISMATCH and self._is_accepted(closest):
+            return closest
         for key, given, renamed in needed:
             renamed[key] = given[key]
+        return closest
+
+    def _prescribed_member(self, value: Any, union: Schema, members: list[_Member]) -> _Member | None:
+        """The member that a union's own rule selects, however well the others fit."""
+        if union.get("mode") == "left_to_right":
+            return next(filter(self._is_accepted, members), None)
+        if callable(union.get("discriminator")):
+            with suppress(Exception):  # the function may need what an enclosing validator adds
+                schema = union["choices"][union["discriminator"](value)]
+                return next(member for member in members if member.schema is schema)
+        return None
+
+    def _is_accepted(self, member: _Member) -> bool:
+        return self.aliases.accepts(member.schema, member.renamed.value)
 
     def _member(self, value: Any, schema: Schema) -> _Member:
         outside = self._key_use
@@ -288,6 +303,12 @@ class Renaming:
             return True
         trial = self._member(given[field.name], field.schema)  # `_object` walks it again, and then records its keys
         return trial.renamed.distance >= MISMATCH
+
+
+def _keys_that_others_need(closest: _Member, members: list[_Member]) -> list[_RemovedKey]:
+    possible = [member for member in members if member.renamed.distance < _MISSING_FIELD]
+    read_by_others = {key for member in possible if member is not closest for key in member.key_use.read}
+    return [removed for removed in closest.key_use.removed if (id(removed.given), removed.key) in read_by_others]
 
 
 def _is_masked(value: object) -> bool:

@@ -373,3 +373,33 @@ def test_the_memory_for_an_invalid_recursive_union_does_not_double_with_each_lev
     finally:
         tracemalloc.stop()
     assert peak_bytes < 5_000_000
+
+
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+@pytest.mark.parametrize("rule", ["order", "function"])
+def test_the_rule_of_a_union_outweighs_a_closer_member(rule, extra):
+    class Refund(BaseModel, extra=extra):
+        sale_id: int = Field(serialization_alias="id")
+        amount: int
+
+    class Sale(BaseModel):
+        id: int = 0
+        amount: int = Field(ge=0)
+        note: str = ""
+
+    def tag_of(event):
+        amount = event["amount"] if isinstance(event, dict) else event.amount
+        return "refund" if amount < 0 else "sale"
+
+    tagged = Annotated[Refund, pydantic.Tag("refund")] | Annotated[Sale, pydantic.Tag("sale")]
+    kinds = {
+        "order": Annotated[Sale | Refund, Field(union_mode="left_to_right")],
+        "function": Annotated[tagged, pydantic.Discriminator(tag_of)],
+    }
+
+    class Envelope(BaseModel):
+        event: kinds[rule]
+
+    assert read(b'{"event":{"id":5,"amount":2}}', Envelope).event == Sale(id=5, amount=2)
+    refund = Envelope(event=Refund(sale_id=5, amount=-2))
+    assert read_back(refund, Envelope) == refund
