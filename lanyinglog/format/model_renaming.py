@@ -162,9 +162,14 @@ class Renaming:
         if not needed:  # first, because the other questions run the application's functions once more
             return closest
         prescribed = self._prescribed_member(value, union, members)
-        if prescribed is not None:
-            return prescribed
-        if closest.renamed.distance < MISMATCH and self._is_accepted(closest):
+        is_closest_fitting = self._fits(closest)
+        if prescribed is not None and prescribed is not closest:
+            if not is_closest_fitting or self._fits(prescribed):
+                return prescribed
+            # A discriminator function may look for a key that only the renamed value has.
+            if self._prescribed_member(closest.renamed.value, union, members) is not closest:
+                return prescribed
+        if is_closest_fitting:
             return closest
         for key, given, renamed in needed:
             renamed[key] = given[key]
@@ -179,6 +184,9 @@ class Renaming:
                 schema = union["choices"][union["discriminator"](value)]
                 return next(member for member in members if member.schema is schema)
         return None
+
+    def _fits(self, member: _Member) -> bool:
+        return member.renamed.distance < MISMATCH and self._is_accepted(member)
 
     def _is_accepted(self, member: _Member) -> bool:
         return self.aliases.accepts(member.schema, member.renamed.value)

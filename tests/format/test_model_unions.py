@@ -403,3 +403,32 @@ def test_the_rule_of_a_union_outweighs_a_closer_member(rule, extra):
     assert read(b'{"event":{"id":5,"amount":2}}', Envelope).event == Sale(id=5, amount=2)
     refund = Envelope(event=Refund(sale_id=5, amount=-2))
     assert read_back(refund, Envelope) == refund
+
+
+def test_a_discriminator_function_gets_the_renamed_and_validated_value():
+    class Refund(BaseModel, extra="forbid"):
+        sale_id: int = Field(serialization_alias="id")
+        reason: str = ""
+
+    class Sale(BaseModel):
+        id: int = 0
+        tag: str = "sale"
+        note: str = ""
+
+    def tag_of(event):
+        fields = dict(event)
+        return fields.get("tag", "refund" if "sale_id" in fields else "sale")
+
+    def add_tag(event):
+        if isinstance(event, dict) and "type" in event:
+            return event | {"tag": event["type"]}
+        return event
+
+    tagged = Annotated[Refund, pydantic.Tag("refund")] | Annotated[Sale, pydantic.Tag("sale")]
+
+    class Envelope(BaseModel):
+        event: Annotated[tagged, pydantic.Discriminator(tag_of), pydantic.BeforeValidator(add_tag)]
+
+    assert read(b'{"event":{"type":"sale","id":5}}', Envelope).event == Sale(id=5)
+    refund = Envelope(event=Refund(sale_id=5, reason="cold"))
+    assert read_back(refund, Envelope) == refund
