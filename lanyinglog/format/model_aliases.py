@@ -10,12 +10,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_schemas import NO_SCHEMAS, Schema, may_write_null, validator_of
+from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_write_null, position_validator
 from lanyinglog.format.models import MASK, to_builtins
 
 KeyPath = tuple[str | int, ...]
 ABSENT = object()
-OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 
 
 class AliasedField(NamedTuple):
@@ -39,7 +38,7 @@ class AliasMap:
         self.fields: dict[int, list[AliasedField]] = {}
         """By the id of an object's schema."""
         self.ignoring_extras: set[int] = set()
-        self._validators: dict[int, Any] = {}
+        self._position_validators: dict[int, Any] = {}
         self._writes_null: dict[int, bool] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
@@ -62,14 +61,13 @@ class AliasMap:
             self._writes_null[key] = may_write_null(field.schema, self.definitions)
         return not self._writes_null[key]
 
-    def accepts(self, member: Schema, value: object) -> bool:
-        """Whether pydantic reads ``value`` as this member of a union."""
+    def selected_position(self, union: Schema, value: object) -> int | None:
+        """The position of the member that pydantic selects for ``value``, or `None` if it refuses the value."""
         with suppress(Exception):  # a validator may fail in any way on another member's value
-            if id(member) not in self._validators:
-                self._validators[id(member)] = validator_of(member, self.definitions)
-            self._validators[id(member)].validate_json(json.dumps(value))
-            return True
-        return False
+            if id(union) not in self._position_validators:
+                self._position_validators[id(union)] = position_validator(union, self.definitions)
+            return int(self._position_validators[id(union)].validate_json(json.dumps(value)))
+        return None
 
     def _collect(self, part: object, config: Schema) -> None:
         if isinstance(part, list | tuple):

@@ -12,27 +12,24 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_aliases import ABSENT, OBJECTS, AliasedField, AliasMap, KeyPath, is_default
+from lanyinglog.format.model_aliases import ABSENT, AliasedField, AliasMap, KeyPath, is_default
 from lanyinglog.format.model_schemas import (
     INNER_SCHEMAS,
+    OBJECTS,
     SCALARS,
     Schema,
     is_tag,
     may_repair_input,
     members_of,
+    refuses_container,
     values_of,
 )
+from lanyinglog.format.model_unions import CONFLICT, MISMATCH, MISSING_FIELD, Entry, KeyUse, Member, Move, Selection
 from lanyinglog.format.models import MASK
 
-MISMATCH = 10**12
-"""The distance of an unknown key or a wrong shape. It exceeds that of all defaults in a payload."""
-_MISSING_FIELD = MISMATCH**2
-"""The distance of an absent field that is required. It exceeds that of all unknown keys, which pydantic may ignore."""
-_WRONG_TAG = MISMATCH**3
-"""It exceeds all other distances, and rules out a member of a union."""
 _UNWRITTEN_FIELD = 1_000_000
 """The distance of an absent field that pydantic does not need, but would have written."""
 _NULL_FOR_DEFAULT = 1_000
@@ -44,28 +41,6 @@ class Renamed(NamedTuple):
 
     value: Any
     distance: int
-
-
-class _RemovedKey(NamedTuple):
-    key: str
-    given: dict[str, Any]
-    renamed: dict[str, Any]
-
-
-class _KeyUse(NamedTuple):
-    """What a walk has done with the keys of a document's objects, at any depth."""
-
-    read: set[tuple[int, str | int]]
-    """The keys that pydantic reads where they are, each after the id of its object."""
-    removed: list[_RemovedKey]
-
-
-class _Member(NamedTuple):
-    """The result of a walk along one member of a union."""
-
-    schema: Schema
-    renamed: Renamed
-    key_use: _KeyUse
 
 
 def rename(aliases: AliasMap, payload: bytes, *, takes_names: bool = True) -> bytes:
@@ -89,9 +64,9 @@ class Renaming:
         self.aliases = aliases
         self._takes_names = takes_names
         # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
-        self._unions: dict[tuple[int, int, int], _Member] = {}
-        self._key_use = _KeyUse(set(), [])
-        self._missing_field = _MISSING_FIELD
+        self._unions: dict[tuple[int, int, bool], Member] = {}
+        self._key_use = KeyUse()
+        self._is_inside_validator = False
 
     def walk(self, value: Any, schema: Schema) -> Renamed:
         kind = schema["type"]
@@ -99,6 +74,9 @@ class Renaming:
             return Renamed(value, 0)
         if kind == "definition-ref":
             return self.walk(value, self.aliases.definitions[schema["schema_ref"]])
+        if refuses_container(schema, value):
+            self._key_use.has_conflict = True
+            return Renamed(value, CONFLICT)
         if kind == "literal":
             return _unchanged(value, fits=value in values_of(schema["expected"]))
         if kind == "json" and "schema" in schema and isinstance(value, str):
@@ -112,7 +90,7 @@ class Renaming:
                 return self._wrapped(value, schema, schema[inner])
         if isinstance(value, list):
             return self._array(value, schema)
-        if not isinstance(value, dict) or (kind in SCALARS and not self._takes_names):
+        if not isinstance(value, dict):
             return self._scalar(value, kind)
         if kind in OBJECTS:
             return self._object(value, schema)
@@ -120,15 +98,17 @@ class Renaming:
         return Renamed(dict(zip(value, values.value, strict=True)), values.distance)
 
     def _wrapped(self, value: Any, wrapper: Schema, inner: Schema) -> Renamed:
-        """A wrong tag or a missing field that a validator may repair weighs no more than an unknown key."""
+        """A conflict or a missing field that a validator may repair weighs no more than an unknown key."""
         if not may_repair_input(wrapper):
             return self.walk(value, inner)
-        outside = self._missing_field
-        self._missing_field = MISMATCH  # also for the unions inside, which select their members during the walk
+        ignored_before = len(self._key_use.ignored)
+        was_inside_validator = self._is_inside_validator
+        self._is_inside_validator = True
         renamed = self.walk(value, inner)
-        self._missing_field = outside
-        wrong_tags, rest = divmod(renamed.distance, _WRONG_TAG)
-        return renamed._replace(distance=rest + wrong_tags * MISMATCH)
+        self._is_inside_validator = was_inside_validator
+        del self._key_use.ignored[ignored_before:]  # the validator may read any key
+        conflicts, rest = divmod(renamed.distance, CONFLICT)
+        return renamed._replace(distance=rest + conflicts * MISMATCH)
 
     def _scalar(self, value: object, kind: str) -> Renamed:
         if kind in SCALARS and not self._takes_names:  # the walk that looks for foreign keys
@@ -146,57 +126,24 @@ class Renaming:
         return Renamed(json.dumps(renamed.value), renamed.distance)
 
     def _union(self, value: Any, schema: Schema) -> Renamed:
-        key = id(value), id(schema), self._missing_field
+        key = id(value), id(schema), self._is_inside_validator
         if key not in self._unions:
             members = [self._member(value, member) for member in members_of(schema)]
             self._unions[key] = self._select(value, schema, members)
-        _, renamed, key_use = self._unions[key]
-        self._key_use.read.update(key_use.read)
-        self._key_use.removed.extend(key_use.removed)
-        return renamed
+        selected = self._unions[key]
+        self._key_use.add(selected.key_use)
+        return Renamed(selected.renamed, selected.distance)
 
-    def _select(self, value: Any, union: Schema, members: list[_Member]) -> _Member:
-        """pydantic may select another member than the closest, and that one must still find its keys."""
-        closest = min(members, key=lambda member: (member.renamed.distance, member.renamed.value != value))
-        needed = _keys_that_others_need(closest, members)
-        if not needed:  # first, because the other questions run the application's functions once more
-            return closest
-        prescribed = self._prescribed_member(value, union, members)
-        is_closest_fitting = self._fits(closest)
-        if prescribed is not None and prescribed is not closest:
-            if not is_closest_fitting or self._fits(prescribed):
-                return prescribed
-            # A discriminator function may look for a key that only the renamed value has.
-            if self._prescribed_member(closest.renamed.value, union, members) is not closest:
-                return prescribed
-        if is_closest_fitting:
-            return closest
-        for key, given, renamed in needed:
-            renamed[key] = given[key]
-        return closest
+    def _select(self, value: Any, union: Schema, members: list[Member]) -> Member:
+        ask_pydantic = partial(self.aliases.selected_position, union)
+        return Selection(value, members, ask_pydantic, self._is_inside_validator).select()
 
-    def _prescribed_member(self, value: Any, union: Schema, members: list[_Member]) -> _Member | None:
-        """The member that a union's own rule selects, however well the others fit."""
-        if union.get("mode") == "left_to_right":
-            return next(filter(self._is_accepted, members), None)
-        if callable(union.get("discriminator")):
-            with suppress(Exception):  # the function may need what an enclosing validator adds
-                schema = union["choices"][union["discriminator"](value)]
-                return next(member for member in members if member.schema is schema)
-        return None
-
-    def _fits(self, member: _Member) -> bool:
-        return member.renamed.distance < MISMATCH and self._is_accepted(member)
-
-    def _is_accepted(self, member: _Member) -> bool:
-        return self.aliases.accepts(member.schema, member.renamed.value)
-
-    def _member(self, value: Any, schema: Schema) -> _Member:
+    def _member(self, value: Any, schema: Schema) -> Member:
         outside = self._key_use
-        inside = self._key_use = _KeyUse(set(), [])
+        inside = self._key_use = KeyUse()
         renamed = self.walk(value, schema)
         self._key_use = outside
-        return _Member(schema, renamed, inside)
+        return Member(renamed.value, renamed.distance, inside)
 
     def _array(self, items: list[Any], schema: Schema) -> Renamed:
         by_position = schema.get("items_schema") or schema.get("arguments_schema")
@@ -219,6 +166,11 @@ class Renaming:
         read_keys = {path[0] for field in fields for path in field.read}
         sources = self._sources(given, fields, is_dataclass=schema["type"] == "dataclass-args")
         unknown = given.keys() - {source[0] for source in sources.values()}
+        ignores_extras = id(schema) in self.aliases.ignoring_extras
+        unknown_entries = [Entry(given, key) for key in unknown]
+        self._key_use.unknown += unknown_entries
+        if ignores_extras:
+            self._key_use.ignored += unknown_entries
         distance = MISMATCH * len(unknown)
         result = dict(given)
         moved = []
@@ -232,16 +184,18 @@ class Renaming:
             if is_null_for_default:
                 distance += _NULL_FOR_DEFAULT  # another member of a union may allow None
             elif renamed.distance and is_tag(field.schema):
-                distance += _WRONG_TAG
+                self._key_use.has_conflict = True
+                distance += CONFLICT
             else:
                 distance += renamed.distance
             if source in field.read:
                 result = with_value(result, source, renamed.value)
                 continue
+            self._key_use.moves.append(Move(Entry(given, str(source[0])), field))
             if source != (field.written,):
                 distance += MISMATCH // 2  # another member of a union may have this key as its own
             # The old key stays where it does no harm, because a validator of the model may look for it.
-            if source[0] in read_keys or id(schema) not in self.aliases.ignoring_extras:
+            if source[0] in read_keys or not ignores_extras:
                 result.pop(str(source[0]), None)
             if is_null_for_default:
                 continue
@@ -256,9 +210,6 @@ class Renaming:
         for target, value in _with_forward_indexes(moved):
             if value_at(result, target) in (ABSENT, None):  # a path may lead into the value of another field
                 result = with_value(result, target, value)
-        self._key_use.read.update((id(given), key) for key in read_keys & given.keys())
-        removed_keys = given.keys() - result.keys() - read_keys
-        self._key_use.removed.extend(_RemovedKey(key, given, result) for key in removed_keys)
         return Renamed(result, distance)
 
     def _distance_without_source(self, given: dict[str, Any], field: AliasedField) -> int:
@@ -266,7 +217,10 @@ class Renaming:
             return 1
         reads_key_of_another = any(value_at(given, path) is not ABSENT for path in field.read)
         if not field.is_set_by_class and not reads_key_of_another:
-            return self._missing_field
+            self._key_use.missing.update(path[0] for path in field.read)
+            if self._is_inside_validator:
+                return MISMATCH
+            return MISSING_FIELD
         if field.is_excluded:
             return 1
         return _UNWRITTEN_FIELD
@@ -310,13 +264,7 @@ class Renaming:
         if not is_as_written:
             return True
         trial = self._member(given[field.name], field.schema)  # `_object` walks it again, and then records its keys
-        return trial.renamed.distance >= MISMATCH
-
-
-def _keys_that_others_need(closest: _Member, members: list[_Member]) -> list[_RemovedKey]:
-    possible = [member for member in members if member.renamed.distance < _MISSING_FIELD]
-    read_by_others = {key for member in possible if member is not closest for key in member.key_use.read}
-    return [removed for removed in closest.key_use.removed if (id(removed.given), removed.key) in read_by_others]
+        return trial.distance >= MISMATCH
 
 
 def _is_masked(value: object) -> bool:

@@ -11,8 +11,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from lanyinglog.format.model_aliases import AliasedField, AliasMap, KeyPath
-from lanyinglog.format.model_renaming import MISMATCH, Renamed, Renaming, value_at, with_value
+from lanyinglog.format.model_renaming import Renamed, Renaming, value_at, with_value
 from lanyinglog.format.model_schemas import Schema
+from lanyinglog.format.model_unions import MISMATCH, Member
 
 _parse_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
@@ -50,6 +51,10 @@ class _Rewriting(Renaming):
     def rewrite(self, payload: bytes) -> bytes:
         document = _parse_exactly(payload)
         return msgspec.json.encode(self.walk(document, self.aliases.schema).value)
+
+    def _select(self, value: Any, union: Schema, members: list[Member]) -> Member:
+        """pydantic is not asked, because rewriting moves no key to a place where it would look."""
+        return min(members, key=lambda member: (member.distance, member.renamed != value))
 
     def _fields_in(self, given: dict[str, Any], schema: Schema) -> Iterator[tuple[AliasedField, KeyPath, Renamed]]:
         """Each field that ``given`` has, with its place and its rewritten value."""

@@ -9,9 +9,11 @@ from typing import Any
 
 Schema = dict[str, Any]
 SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
+OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
 NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
 """The keys of a schema whose values describe no part of the type."""
+_WITHOUT_PARTS = (*SCALARS, "bytes", "date", "datetime", "none", "time", "timedelta", "url", "uuid")
 _VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 
 
@@ -31,10 +33,28 @@ def members_of(union: Schema) -> Iterator[Schema]:
 
 
 def is_tag(field: Schema) -> bool:
-    """Whether a field is a `Literal`, without a validator that could accept other values."""
+    """Whether a field is a `Literal` or a union of them, without a validator that could accept other values."""
     while field["type"] in ("default", "nullable", "function-after"):
         field = field["schema"]
+    if field["type"] == "union":
+        return all(map(is_tag, members_of(field)))
     return bool(field["type"] == "literal")
+
+
+def refuses_container(schema: Schema, value: object) -> bool:
+    """Whether ``value`` is a JSON object or array, and ``schema`` has no place for it."""
+    if not isinstance(value, dict | list):
+        return False
+    kind = schema["type"]
+    if kind in _WITHOUT_PARTS:
+        return True
+    if kind == "literal":
+        return value not in values_of(schema["expected"])
+    if kind == "enum":
+        return value not in values_of(schema["members"])
+    if isinstance(value, dict):
+        return kind in ("decimal", "frozenset", "list", "set", "tuple")
+    return kind in ("dict", *OBJECTS)
 
 
 def may_repair_input(schema: Schema) -> bool:
@@ -46,7 +66,21 @@ def may_repair_input(schema: Schema) -> bool:
     return schema.get("on_error") in ("omit", "default")
 
 
-def validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
+def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
+    """A validator that selects as ``union`` does, and returns the member's position among `members_of`."""
+    choices: Any = [_giving(position, member) for position, member in enumerate(members_of(union))]
+    if isinstance(union["choices"], dict):
+        choices = dict(zip(union["choices"], choices, strict=True))
+    copy = union | {"choices": choices}
+    copy.pop("ref", None)  # a recursive member must still refer to the real union
+    return _validator_of(copy, definitions)
+
+
+def _giving(result: int, schema: Schema) -> Any:
+    return sys.modules["pydantic_core"].core_schema.no_info_after_validator_function(lambda _: result, schema)
+
+
+def _validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
     return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions))
 
 
@@ -61,7 +95,7 @@ def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
         return True
     core = sys.modules["pydantic_core"]
     with suppress(Exception):  # a validator that does not expect null may fail in any way
-        value = validator_of(schema, definitions).validate_json("null")
+        value = _validator_of(schema, definitions).validate_json("null")
         # pydantic calls a `field_serializer` only for a field of an object.
         owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
         serializer = core.SchemaSerializer(_with_definitions(owner, definitions))

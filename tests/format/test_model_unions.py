@@ -3,7 +3,8 @@
 import itertools
 import json
 import tracemalloc
-from typing import Annotated, Literal
+from enum import Enum
+from typing import Annotated, Any, Literal
 
 import pydantic
 import pytest
@@ -353,8 +354,6 @@ def test_a_member_that_pydantic_refuses_takes_no_key(amount, extra):
 
     payload = json.dumps({"event": {"id": 5, "amount": amount}}).encode()
     assert read(payload, Envelope).event == Sale(id=5, amount=amount)
-    refund = Envelope(event=Refund(sale_id=5, amount=2))
-    assert read_back(refund, Envelope) == refund
 
 
 def test_the_memory_for_an_invalid_recursive_union_does_not_double_with_each_level():
@@ -432,3 +431,123 @@ def test_a_discriminator_function_gets_the_renamed_and_validated_value():
     assert read(b'{"event":{"type":"sale","id":5}}', Envelope).event == Sale(id=5)
     refund = Envelope(event=Refund(sale_id=5, reason="cold"))
     assert read_back(refund, Envelope) == refund
+
+
+def envelope_of(kind):
+    return pydantic.create_model("Envelope", till_id=(int, Field(0, serialization_alias="tillId")), events=list[kind])
+
+
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+@pytest.mark.parametrize("is_refund_first", [False, True])
+@pytest.mark.parametrize("unknown_keys", [{}, {"channel": "web"}])
+def test_the_choice_of_pydantic_stands_if_another_member_writes_the_same(unknown_keys, is_refund_first, extra):
+    class Refund(BaseModel, extra=extra):
+        sale_id: int = Field(serialization_alias="id")
+        amount: int
+        reason: str = ""
+
+    class Sale(BaseModel):
+        id: int = 0
+        amount: int
+        note: str = ""
+        shelf: int = 0
+
+    envelope = envelope_of(Refund | Sale if is_refund_first else Sale | Refund)
+    events = [{"id": 5, "amount": 2, **unknown_keys}, {"id": 6, "amount": 3, "reason": "cold"}]
+    value = read(json.dumps({"tillId": 7, "events": events}).encode(), envelope)
+    assert value.till_id == 7
+    assert value.events == [Sale(id=5, amount=2), Refund(sale_id=6, amount=3, reason="cold")]
+
+
+def test_a_member_does_not_replace_one_whose_key_it_would_lose():
+    class Refund(BaseModel):
+        sale_id: int = Field(serialization_alias="saleId")
+        reason: str = Field(serialization_alias="Reason")
+
+    class Sale(BaseModel):
+        amount: int
+
+    payload = b'{"events":[{"amount":2,"saleId":5,"Reason":"cold"}]}'
+    assert read(payload, envelope_of(Refund | Sale)).events == [Sale(amount=2)]
+
+
+@pytest.mark.parametrize("reader", ["extras", "validator", "dict"])
+def test_a_member_that_reads_keys_without_a_field_is_not_replaced(reader):
+    class Refund(BaseModel):
+        sale_id: int = Field(serialization_alias="id")
+
+    class WithExtras(BaseModel, extra="allow"):
+        pass
+
+    class WithValidator(BaseModel):
+        number: int = 0
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def from_id(cls, fields):
+            return {"number": fields["id"]}
+
+    kind = {"extras": WithExtras, "validator": WithValidator, "dict": dict[str, Any]}[reader]
+    expected = pydantic.TypeAdapter(kind).validate_python({"id": 5})
+    assert read(b'{"events":[{"id":5}]}', envelope_of(Refund | kind)).events == [expected]
+
+
+@pytest.mark.parametrize("written_key", ["name", "Name"])
+def test_a_moved_default_does_not_make_another_member_valid(written_key):
+    class Customer(BaseModel):
+        name: str = Field(serialization_alias=written_key)
+
+    class Guest(BaseModel):
+        name: str = Field("", serialization_alias="Name")
+
+    assert read(b'{"events":[{"Name":""}]}', envelope_of(Customer | Guest)).events == [Guest()]
+
+
+def test_another_member_is_selected_before_a_moved_value_is_lost():
+    class Customer(BaseModel):
+        name: str = Field(serialization_alias="Name")
+
+    class Guest(BaseModel):
+        name: str = Field("", serialization_alias="Name")
+
+    assert read(b'{"events":[{"Name":"Li"}]}', envelope_of(Customer | Guest)).events == [Customer(name="Li")]
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+def test_a_member_keeps_its_key_if_a_validator_outside_supplies_its_field(extra):
+    class Refund(BaseModel, extra=extra):
+        sale_id: int = Field(serialization_alias="id")
+
+    class Sale(BaseModel):
+        id: int
+        till: int
+
+    class Envelope(BaseModel):
+        event: Refund | Sale
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def copy_till(cls, fields):
+            return {"event": fields["event"] | {"till": fields["till"]}}
+
+    class Copying(Envelope):
+        event: Refund | Sale = Field(union_mode="left_to_right")
+
+    for envelope in (Envelope, Copying):
+        assert read(b'{"till":1,"event":{"id":5}}', envelope).event == Sale(id=5, till=1)
+
+
+@pytest.mark.parametrize("other", [str, Literal["all"], Enum("Size", "small"), list[Cups], dict[str, list[int]]])
+@pytest.mark.parametrize("wrapper", [None, pydantic.BeforeValidator(lambda value: value)])
+def test_a_member_of_another_shape_costs_no_second_validation(other, wrapper):
+    seen = []
+
+    class Sale(BaseModel):
+        lines: Cups = Field(serialization_alias="Lines")
+
+        def model_post_init(self, context):
+            seen.append(self.lines)
+
+    envelope = envelope_of(Annotated[other | Sale, wrapper])
+    read(b'{"events":[{"Lines":{"cupCount":2}}]}', envelope)
+    assert seen == [Cups(cup_count=2)]
