@@ -16,18 +16,21 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_aliases import ABSENT, AliasedField, AliasMap, KeyPath, is_default
+from lanyinglog.format.model_key_use import Entry, KeyUse, Move
 from lanyinglog.format.model_schemas import (
     INNER_SCHEMAS,
     OBJECTS,
     SCALARS,
     Schema,
+    computed_keys,
+    functions_with_own_keys,
+    has_wrong_shape,
     is_tag,
     may_repair_input,
     members_of,
-    refuses_container,
     values_of,
 )
-from lanyinglog.format.model_unions import CONFLICT, MISMATCH, MISSING_FIELD, Entry, KeyUse, Member, Move, Selection
+from lanyinglog.format.model_unions import CONFLICT, MISMATCH, MISSING_FIELD, Member, Selection
 from lanyinglog.format.models import MASK
 
 _UNWRITTEN_FIELD = 1_000_000
@@ -74,7 +77,7 @@ class Renaming:
             return Renamed(value, 0)
         if kind == "definition-ref":
             return self.walk(value, self.aliases.definitions[schema["schema_ref"]])
-        if refuses_container(schema, value):
+        if has_wrong_shape(value, schema):
             self._key_use.has_conflict = True
             return Renamed(value, CONFLICT)
         if kind == "literal":
@@ -98,15 +101,23 @@ class Renaming:
         return Renamed(dict(zip(value, values.value, strict=True)), values.distance)
 
     def _wrapped(self, value: Any, wrapper: Schema, inner: Schema) -> Renamed:
+        unknown_before = len(self._key_use.unknown)
+        if may_repair_input(wrapper):
+            renamed = self._inside_validator(value, inner)
+        else:
+            renamed = self.walk(value, inner)
+        functions = functions_with_own_keys(wrapper)
+        self._key_use.functions |= functions
+        if len(self._key_use.unknown) > unknown_before:
+            self._key_use.functions_with_unknown_keys |= functions
+        return renamed
+
+    def _inside_validator(self, value: Any, inner: Schema) -> Renamed:
         """A conflict or a missing field that a validator may repair weighs no more than an unknown key."""
-        if not may_repair_input(wrapper):
-            return self.walk(value, inner)
-        ignored_before = len(self._key_use.ignored)
         was_inside_validator = self._is_inside_validator
         self._is_inside_validator = True
         renamed = self.walk(value, inner)
         self._is_inside_validator = was_inside_validator
-        del self._key_use.ignored[ignored_before:]  # the validator may read any key
         conflicts, rest = divmod(renamed.distance, CONFLICT)
         return renamed._replace(distance=rest + conflicts * MISMATCH)
 
@@ -120,7 +131,9 @@ class Renaming:
             document = json.loads(text)
         except ValueError:
             return _unchanged(text, fits=False)
-        renamed = Renaming(self.aliases, self._takes_names).walk(document, schema)
+        embedded = Renaming(self.aliases, self._takes_names)
+        renamed = embedded.walk(document, schema)
+        self._key_use.add(embedded._key_use)
         if renamed.value == document:
             return Renamed(text, renamed.distance)
         return Renamed(json.dumps(renamed.value), renamed.distance)
@@ -167,10 +180,9 @@ class Renaming:
         sources = self._sources(given, fields, is_dataclass=schema["type"] == "dataclass-args")
         unknown = given.keys() - {source[0] for source in sources.values()}
         ignores_extras = id(schema) in self.aliases.ignoring_extras
-        unknown_entries = [Entry(given, key) for key in unknown]
-        self._key_use.unknown += unknown_entries
-        if ignores_extras:
-            self._key_use.ignored += unknown_entries
+        if unknown:
+            self._key_use.unknown += [Entry(given, key) for key in unknown - computed_keys(schema)]
+            self._key_use.has_extras |= not ignores_extras
         distance = MISMATCH * len(unknown)
         result = dict(given)
         moved = []
@@ -191,12 +203,13 @@ class Renaming:
             if source in field.read:
                 result = with_value(result, source, renamed.value)
                 continue
-            self._key_use.moves.append(Move(Entry(given, str(source[0])), field))
             if source != (field.written,):
                 distance += MISMATCH // 2  # another member of a union may have this key as its own
             # The old key stays where it does no harm, because a validator of the model may look for it.
-            if source[0] in read_keys or not ignores_extras:
+            removes_source = source[0] in read_keys or not ignores_extras
+            if removes_source:
                 result.pop(str(source[0]), None)
+            self._key_use.moves.append(Move(Entry(given, str(source[0])), field, removes_source))
             if is_null_for_default:
                 continue
             target = min(field.read, key=len)

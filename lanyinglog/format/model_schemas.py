@@ -41,11 +41,13 @@ def is_tag(field: Schema) -> bool:
     return bool(field["type"] == "literal")
 
 
-def refuses_container(schema: Schema, value: object) -> bool:
-    """Whether ``value`` is a JSON object or array, and ``schema`` has no place for it."""
-    if not isinstance(value, dict | list):
-        return False
+def has_wrong_shape(value: object, schema: Schema) -> bool:
+    """Whether ``schema`` never reads ``value``, because one of them is an object or an array and the other is not."""
     kind = schema["type"]
+    if value is None:  # it may stand for a default
+        return False
+    if not isinstance(value, dict | list):
+        return kind in OBJECTS
     if kind in _WITHOUT_PARTS:
         return True
     if kind == "literal":
@@ -66,11 +68,32 @@ def may_repair_input(schema: Schema) -> bool:
     return schema.get("on_error") in ("omit", "default")
 
 
+def functions_with_own_keys(schema: Schema) -> set[int]:
+    """The ids of the functions that may read or write keys of an object that belong to no field."""
+    functions = []
+    if schema["type"] in ("function-before", "function-wrap"):
+        functions.append(schema["function"]["function"])
+    if schema.get("custom_init"):
+        functions.append(schema["cls"].__init__)
+    if "function" in schema.get("serialization", ()):
+        functions.append(schema["serialization"]["function"])
+    return {id(getattr(function, "__func__", function)) for function in functions}  # each subclass binds a method anew
+
+
+def computed_keys(schema: Schema) -> set[str]:
+    """The keys that an object's computed fields have in pydantic's own output."""
+    keys = set()
+    for field in schema.get("computed_fields", ()):
+        keys.add(field.get("alias") or field["property_name"])
+    return keys
+
+
 def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
     """A validator that selects as ``union`` does, and returns the member's position among `members_of`."""
-    choices: Any = [_giving(position, member) for position, member in enumerate(members_of(union))]
-    if isinstance(union["choices"], dict):
-        choices = dict(zip(union["choices"], choices, strict=True))
+    if isinstance(union["choices"], dict):  # a discriminator selects without the members and their validators
+        choices: Any = {tag: _giving(position, {"type": "any"}) for position, tag in enumerate(union["choices"])}
+    else:
+        choices = [_giving(position, member) for position, member in enumerate(members_of(union))]
     copy = union | {"choices": choices}
     copy.pop("ref", None)  # a recursive member must still refer to the real union
     return _validator_of(copy, definitions)

@@ -405,7 +405,7 @@ def test_the_rule_of_a_union_outweighs_a_closer_member(rule, extra):
 
 
 def test_a_discriminator_function_gets_the_renamed_and_validated_value():
-    class Refund(BaseModel, extra="forbid"):
+    class Refund(BaseModel):
         sale_id: int = Field(serialization_alias="id")
         reason: str = ""
 
@@ -503,6 +503,20 @@ def test_a_moved_default_does_not_make_another_member_valid(written_key):
     assert read(b'{"events":[{"Name":""}]}', envelope_of(Customer | Guest)).events == [Guest()]
 
 
+@pytest.mark.parametrize("written_key", ["name", "Name"])
+@pytest.mark.parametrize("wrapper", [None, pydantic.BeforeValidator(dict)])
+def test_a_moved_default_does_not_make_an_earlier_member_with_fewer_fields_valid(wrapper, written_key):
+    class Customer(BaseModel):
+        name: str = Field(serialization_alias=written_key)
+
+    class Guest(BaseModel):
+        name: str = Field("", serialization_alias="Name")
+        table: int
+
+    envelope = envelope_of(Annotated[Customer | Guest, Field(union_mode="left_to_right"), wrapper])
+    assert read(b'{"events":[{"Name":"","table":3}]}', envelope).events == [Guest(table=3)]
+
+
 def test_another_member_is_selected_before_a_moved_value_is_lost():
     class Customer(BaseModel):
         name: str = Field(serialization_alias="Name")
@@ -551,3 +565,110 @@ def test_a_member_of_another_shape_costs_no_second_validation(other, wrapper):
     envelope = envelope_of(Annotated[other | Sale, wrapper])
     read(b'{"events":[{"Lines":{"cupCount":2}}]}', envelope)
     assert seen == [Cups(cup_count=2)]
+
+
+class Stripping(BaseModel):
+    """A base class whose validator and aliases all members of a union share."""
+
+    user_name: str = Field("", serialization_alias="userName")
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def strip_keys(cls, fields):
+        return {key.strip(): value for key, value in fields.items()}
+
+
+@pytest.mark.parametrize("union", ["discriminated", "colliding", "tagged", "fewer fields", "more fields"])
+def test_a_clear_choice_runs_a_validator_no_more_often_than_pydantic_does(union):
+    seen = []
+
+    class Sale(Stripping):
+        tag: Literal["sale"] = "sale"
+        cup_count: int = Field(1, serialization_alias="cups")
+
+        def model_post_init(self, context):
+            seen.append(type(self))
+
+    class Refund(Stripping):
+        tag: Literal["refund"]
+
+    class Stock(Refund):
+        cups: int
+
+    class Delivery(Sale):
+        address: str = ""
+
+    kinds = {
+        "discriminated": Annotated[Sale | Refund, Field(discriminator="tag")],
+        "colliding": Annotated[Sale | Stock, Field(discriminator="tag")],
+        "tagged": Sale | Refund,
+        "fewer fields": Sale | Stripping,
+        "more fields": Sale | Delivery,
+    }
+    envelope = envelope_of(kinds[union])
+    payload = b'{"events":[{"userName":"Li","tag":"sale","cups":2}]}'
+    envelope.model_validate_json(payload)
+    by_pydantic = seen.copy()
+    seen.clear()
+    (event,) = read(payload, envelope).events
+    assert seen == by_pydantic
+    assert event == Sale(user_name="Li", cup_count=2)
+
+
+@pytest.mark.parametrize("is_admin_first", [False, True])
+def test_a_shared_validator_is_no_reason_to_lose_a_key(is_admin_first):
+    class Admin(Stripping):
+        access_level: int = Field(serialization_alias="accessLevel")
+
+    envelope = envelope_of(Admin | Stripping if is_admin_first else Stripping | Admin)
+    payload = b'{"events":[{"userName":"Li","accessLevel":3},{"userName":"Wu"}]}'
+    assert read(payload, envelope).events == [Admin(user_name="Li", access_level=3), Stripping(user_name="Wu")]
+
+
+@pytest.mark.parametrize("writer", ["serializer", "computed field"])
+def test_a_key_that_a_member_only_writes_is_not_lost(writer):
+    class Sale(BaseModel):
+        id: int
+
+    class WithSerializer(Sale):
+        @pydantic.model_serializer(mode="wrap")
+        def add_total(self, serialize):
+            return serialize(self) | {"total": 2}
+
+    class WithComputedField(Sale):
+        @pydantic.computed_field
+        def total(self) -> int:
+            return 2
+
+    class Refund(BaseModel):
+        sale_id: int = Field(serialization_alias="id")
+        total: int
+
+    kind = {"serializer": WithSerializer, "computed field": WithComputedField}[writer]
+    assert read(b'{"events":[{"id":5,"total":2}]}', envelope_of(Refund | kind)).events == [kind(id=5)]
+
+
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+def test_a_validator_outside_may_select_a_member_that_ignores_a_key(extra):
+    class Refund(BaseModel, extra=extra):
+        sale_id: int = Field(serialization_alias="id")
+        reason: str = ""
+
+    class Sale(BaseModel):
+        id: int
+
+    envelope = envelope_of(Annotated[Refund | Sale, pydantic.BeforeValidator(Sale.model_validate)])
+    assert read(b'{"events":[{"id":5,"reason":"cold"}]}', envelope).events == [Sale(id=5)]
+
+
+def test_a_dict_of_models_does_not_read_the_key_of_a_number():
+    envelope = envelope_of(Annotated[dict[str, Cups] | Cups, pydantic.BeforeValidator(dict)])
+    assert read(b'{"events":[{"cupCount":2}]}', envelope).events == [Cups(cup_count=2)]
+
+
+def test_the_keys_of_embedded_json_select_the_member():
+    class Note(BaseModel):
+        text: str = ""
+
+    envelope = envelope_of(pydantic.Json[Note] | pydantic.Json[Cups])
+    assert read(json.dumps({"events": ['{"cupCount":2}']}).encode(), envelope).events == [Cups(cup_count=2)]

@@ -1,0 +1,108 @@
+"""Records what a type does with the keys of a JSON value, and compares that between the members of a union."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from lanyinglog.format.model_aliases import AliasedField, is_default
+
+_Place = tuple[int, str]
+"""The id of a JSON object, and one of its keys."""
+
+
+class Entry(NamedTuple):
+    owner: dict[str, Any]
+    key: str
+
+
+class Move(NamedTuple):
+    """A field that is stored under a key that pydantic does not read."""
+
+    source: Entry
+    field: AliasedField
+    removes_source: bool
+
+
+@dataclass
+class KeyUse:
+    """What one walk has found in the objects of a value, at any depth."""
+
+    moves: list[Move] = field(default_factory=list)
+    unknown: list[Entry] = field(default_factory=list)
+    """The keys that belong to no field."""
+    missing: set[str | int] = field(default_factory=set)
+    """The keys that would supply a required field."""
+    functions: set[int] = field(default_factory=set)
+    """The ids of the application's validators and serializers, which may use keys that belong to no field."""
+    functions_with_unknown_keys: set[int] = field(default_factory=set)
+    has_extras: bool = False
+    """Whether an unknown key is in an object that does not ignore it."""
+    has_conflict: bool = False
+    """Whether a tag or a shape is wrong, also if a validator may repair that."""
+
+    def add(self, inner: KeyUse) -> None:
+        self.moves += inner.moves
+        self.unknown += inner.unknown
+        self.missing |= inner.missing
+        self.functions |= inner.functions
+        self.functions_with_unknown_keys |= inner.functions_with_unknown_keys
+        self.has_extras |= inner.has_extras
+        self.has_conflict |= inner.has_conflict
+
+    def knows_as_much_as(self, other: KeyUse) -> bool:
+        return _places_within(self.unknown) <= _places_within(other.unknown)
+
+    def knows_more_than(self, other: KeyUse) -> bool:
+        """Whether this type has a field for each key that ``other`` has one for, and for a further key."""
+        return _places_within(self.unknown) < _places_within(other.unknown)
+
+    def keeps_more_than(self, other: KeyUse) -> bool:
+        """Like `knows_more_than`, but false if ``other`` may use its unknown keys in a way of its own."""
+        if other.has_extras or not other.functions_with_unknown_keys <= self.functions:
+            return False
+        return self.knows_more_than(other)
+
+    def moves_key_of(self, other: KeyUse) -> bool:
+        return other._reads_in_place(self.moves)
+
+    def removes_key_of(self, other: KeyUse) -> bool:
+        return other._reads_in_place([move for move in self.moves if move.removes_source])
+
+    def supplies_field_of(self, other: KeyUse) -> bool:
+        return any(path[0] in other.missing for move in self.moves for path in move.field.read)
+
+    def moves_required_field(self) -> bool:
+        return any(move.field.is_required for move in self.moves)
+
+    def moves_other_than_defaults(self) -> bool:
+        for move in self.moves:
+            owner, key = move.source
+            if not is_default(owner[key], move.field.schema):
+                return True
+        return False
+
+    def _reads_in_place(self, moves: list[Move]) -> bool:
+        """Whether this type reads the source of one of ``moves`` where it is."""
+        sources = _places(move.source for move in moves)
+        moved_too = _places(move.source for move in self.moves)
+        return bool(sources - moved_too - _places_within(self.unknown))
+
+
+def _places(entries: Iterable[Entry]) -> set[_Place]:
+    return {(id(owner), key) for owner, key in entries}
+
+
+def _places_within(entries: list[Entry]) -> set[_Place]:
+    """The places of ``entries``, and all places in their values."""
+    places = _places(entries)
+    pending = [owner[key] for owner, key in entries]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, dict):
+            places.update((id(value), key) for key in value)
+            pending.extend(value.values())
+        elif isinstance(value, list):
+            pending.extend(value)
+    return places
