@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_aliases import AliasedField, is_default
+from lanyinglog.format.model_aliases import ABSENT, AliasedField, is_default
 
 _Place = tuple[int, str]
 """The id of a JSON object, and one of its keys."""
@@ -23,6 +23,17 @@ class Move(NamedTuple):
     source: Entry
     field: AliasedField
     removes_source: bool
+    read_instead: object
+    """What pydantic would read for the field, from another field's written key, or else `ABSENT`."""
+
+    def is_required(self) -> bool:
+        return self.field.is_required and self.read_instead is ABSENT
+
+    def changes_value(self) -> bool:
+        owner, key = self.source
+        if self.read_instead is ABSENT:
+            return not is_default(owner[key], self.field.schema)
+        return bool(owner[key] != self.read_instead)
 
 
 @dataclass
@@ -51,7 +62,10 @@ class KeyUse:
         self.has_extras |= inner.has_extras
         self.has_conflict |= inner.has_conflict
 
-    def knows_as_much_as(self, other: KeyUse) -> bool:
+    def keeps_as_much_as(self, other: KeyUse) -> bool:
+        """False also if ``other`` has a function of its own, which may read a key that would be moved."""
+        if not other.functions <= self.functions:
+            return False
         return _places_within(self.unknown) <= _places_within(other.unknown)
 
     def knows_more_than(self, other: KeyUse) -> bool:
@@ -74,14 +88,10 @@ class KeyUse:
         return any(path[0] in other.missing for move in self.moves for path in move.field.read)
 
     def moves_required_field(self) -> bool:
-        return any(move.field.is_required for move in self.moves)
+        return any(move.is_required() for move in self.moves)
 
-    def moves_other_than_defaults(self) -> bool:
-        for move in self.moves:
-            owner, key = move.source
-            if not is_default(owner[key], move.field.schema):
-                return True
-        return False
+    def changes_values(self) -> bool:
+        return any(move.changes_value() for move in self.moves)
 
     def _reads_in_place(self, moves: list[Move]) -> bool:
         """Whether this type reads the source of one of ``moves`` where it is."""

@@ -145,7 +145,7 @@ class Renaming:
             self._unions[key] = self._select(value, schema, members)
         selected = self._unions[key]
         self._key_use.add(selected.key_use)
-        return Renamed(selected.renamed, selected.distance)
+        return Renamed(selected.value, selected.distance)
 
     def _select(self, value: Any, union: Schema, members: list[Member]) -> Member:
         ask_pydantic = partial(self.aliases.selected_position, union)
@@ -209,7 +209,7 @@ class Renaming:
             removes_source = source[0] in read_keys or not ignores_extras
             if removes_source:
                 result.pop(str(source[0]), None)
-            self._key_use.moves.append(Move(Entry(given, str(source[0])), field, removes_source))
+            self._key_use.moves.append(Move(Entry(given, str(source[0])), field, removes_source, _read(given, field)))
             if is_null_for_default:
                 continue
             target = min(field.read, key=len)
@@ -228,7 +228,7 @@ class Renaming:
     def _distance_without_source(self, given: dict[str, Any], field: AliasedField) -> int:
         if not field.is_required:
             return 1
-        reads_key_of_another = any(value_at(given, path) is not ABSENT for path in field.read)
+        reads_key_of_another = _read(given, field) is not ABSENT
         if not field.is_set_by_class and not reads_key_of_another:
             self._key_use.missing.update(path[0] for path in field.read)
             if self._is_inside_validator:
@@ -278,6 +278,15 @@ class Renaming:
             return True
         trial = self._member(given[field.name], field.schema)  # `_object` walks it again, and then records its keys
         return trial.distance >= MISMATCH
+
+
+def _read(given: dict[str, Any], field: AliasedField) -> object:
+    """What pydantic finds for ``field`` without any renaming."""
+    for path in field.read:
+        value = value_at(given, path)
+        if value is not ABSENT:
+            return value
+    return ABSENT
 
 
 def _is_masked(value: object) -> bool:

@@ -54,7 +54,7 @@ class _Rewriting(Renaming):
 
     def _select(self, value: Any, union: Schema, members: list[Member]) -> Member:
         """pydantic is not asked, because rewriting moves no key to a place where it would look."""
-        return min(members, key=lambda member: (member.distance, member.renamed != value))
+        return min(members, key=lambda member: (member.distance, member.value != value))
 
     def _fields_in(self, given: dict[str, Any], schema: Schema) -> Iterator[tuple[AliasedField, KeyPath, Renamed]]:
         """Each field that ``given`` has, with its place and its rewritten value."""

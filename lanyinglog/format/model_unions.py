@@ -6,7 +6,7 @@ stored. That choice, the original member, therefore stands unless it loses a par
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -17,14 +17,14 @@ MISMATCH = 10**12
 MISSING_FIELD = MISMATCH**2
 """The distance of an absent field that is required. It exceeds that of all unknown keys, which pydantic may ignore."""
 CONFLICT = MISMATCH**3
-"""The distance of a wrong tag or a wrong shape. It exceeds all others, and rules out a member."""
+"""The distance of a wrong tag or a wrong shape. It exceeds all others, unless a validator may repair the value."""
 
 
 @dataclass(eq=False)
 class Member:
     """The result of a walk along one member of a union."""
 
-    renamed: Any
+    value: Any
     distance: int
     key_use: KeyUse
 
@@ -44,23 +44,51 @@ class Selection(NamedTuple):
     """Whether a validator may change the value before the union gets it, which pydantic's answer does not show."""
 
     def select(self) -> Member:
-        by_distance = sorted(self.members, key=lambda member: (member.distance, member.renamed != self.stored))
+        by_distance = sorted(self.members, key=lambda member: (member.distance, member.value != self.stored))
         closest, *others = by_distance
-        if closest.renamed == self.stored:
+        if closest.value == self.stored:
             return closest
         if all(_is_no_rival(other, closest) for other in others):
             return closest
         original = self._selected_for(self.stored)
-        for member in _candidates(original, by_distance):
-            if member is original and member.renamed == self.stored:
-                return member
-            if self._selected_for(member.renamed) is member:
-                return self._as_confirmed(member)
-            if self.is_inside_validator and member.key_use.missing:  # the validator may supply the field
-                return self._as_unconfirmed(member)
-        if original is None:  # a validator in the union may have failed for lack of the enclosing model
+        if original is None:
+            return self._first_accepted(by_distance)
+        return self._original_or_better(original, by_distance)
+
+    def _first_accepted(self, by_distance: list[Member]) -> Member:
+        """For a value that pydantic refuses as it is stored."""
+        closest = by_distance[0]
+        if self._may_be_completed(closest):
             return self._as_unconfirmed(closest)
+        for member in by_distance:
+            if member.is_possible and self._is_selected(member):
+                return self._as_confirmed(member)
+        return self._as_unconfirmed(closest)  # the value may still be valid inside its enclosing model
+
+    def _original_or_better(self, original: Member, by_distance: list[Member]) -> Member:
+        others = [member for member in by_distance if member.is_possible and member is not original]
+        for member in others:
+            if not member.key_use.keeps_more_than(original.key_use):
+                continue
+            if self._is_selected(member):
+                return self._as_confirmed(member)
+            if self._may_be_completed(member):
+                return self._as_unconfirmed(member)
+        if original.value == self.stored or self._is_selected(original):
+            return self._as_confirmed(original)
+        # pydantic selects the original only without renaming, and then the original loses its moved values.
+        if original.key_use.changes_values():
+            for member in others:
+                if member.key_use.keeps_as_much_as(original.key_use) and self._is_selected(member):
+                    return self._as_confirmed(member)
         return self._without_renaming(original)
+
+    def _may_be_completed(self, member: Member) -> bool:
+        """Whether an enclosing validator may supply a field that ``member`` lacks."""
+        return self.is_inside_validator and bool(member.key_use.missing)
+
+    def _is_selected(self, member: Member) -> bool:
+        return self._selected_for(member.value) is member
 
     def _selected_for(self, value: Any) -> Member | None:
         position = self.ask_pydantic(value)
@@ -101,24 +129,12 @@ def _is_no_rival(other: Member, closest: Member) -> bool:
         return not ours.supplies_field_of(theirs)
     if ours.moves_key_of(theirs):
         return False
-    if theirs.has_conflict and not ours.has_conflict:
-        return theirs.functions <= ours.functions  # a validator of both members repairs nothing that fits one of them
+    if theirs.has_conflict and not ours.has_conflict:  # only a validator that ``closest`` lacks may repair it
+        return theirs.functions <= ours.functions
     if ours.supplies_field_of(theirs):
         return False
     if ours.moves_required_field():  # so ``closest`` is not the original member
         return ours.keeps_more_than(theirs)
     if theirs.moves_required_field():  # renaming may make ``other`` valid
         return False
-    return other.renamed == closest.renamed or ours.keeps_more_than(theirs)
-
-
-def _candidates(original: Member | None, by_distance: list[Member]) -> Iterator[Member]:
-    """The members to try, until pydantic selects the one that the value is renamed for."""
-    others = [member for member in by_distance if member.is_possible and member is not original]
-    if original is None:
-        yield from others
-        return
-    yield from (member for member in others if member.key_use.keeps_more_than(original.key_use))
-    yield original
-    if original.key_use.moves_other_than_defaults():  # without any renaming, the original would lose these values
-        yield from (member for member in others if member.key_use.knows_as_much_as(original.key_use))
+    return other.value == closest.value or ours.keeps_more_than(theirs)

@@ -8,6 +8,8 @@ from typing import Annotated, Any, Literal
 
 import pydantic
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from pydantic import AliasChoices, BaseModel, Field
 from typing_extensions import TypedDict
 
@@ -661,6 +663,42 @@ def test_a_validator_outside_may_select_a_member_that_ignores_a_key(extra):
     assert read(b'{"events":[{"id":5,"reason":"cold"}]}', envelope).events == [Sale(id=5)]
 
 
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+def test_a_member_is_renamed_although_its_tag_is_still_in_the_envelope(extra):
+    class Signup(BaseModel, extra=extra):
+        tag: Literal["signup"] = "signup"
+        user_id: int = Field(0, serialization_alias="userId")
+
+    class Payment(BaseModel, extra=extra):
+        tag: Literal["payment"] = "payment"
+        amount: int
+
+    class Envelope(BaseModel):
+        event: Signup | Payment = Field(discriminator="tag")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def copy_tag(cls, fields):
+            return {"event": fields["event"] | {"tag": fields["tag"]}}
+
+    assert read(b'{"tag":"signup","event":{"userId":5}}', Envelope).event == Signup(user_id=5)
+
+
+def test_a_member_whose_validator_reads_its_written_key_stays_selected():
+    class Guest(BaseModel):
+        user_id: int = Field(serialization_alias="userId")
+
+    class Owner(BaseModel):
+        user_id: int = Field(serialization_alias="userId")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def from_written_key(cls, fields):
+            return {"user_id": fields["userId"]}
+
+    assert read(b'{"events":[{"userId":1}]}', envelope_of(Guest | Owner)).events == [Owner(userId=1)]
+
+
 def test_a_dict_of_models_does_not_read_the_key_of_a_number():
     envelope = envelope_of(Annotated[dict[str, Cups] | Cups, pydantic.BeforeValidator(dict)])
     assert read(b'{"events":[{"cupCount":2}]}', envelope).events == [Cups(cup_count=2)]
@@ -672,3 +710,51 @@ def test_the_keys_of_embedded_json_select_the_member():
 
     envelope = envelope_of(pydantic.Json[Note] | pydantic.Json[Cups])
     assert read(json.dumps({"events": ['{"cupCount":2}']}).encode(), envelope).events == [Cups(cup_count=2)]
+
+
+def test_a_move_that_changes_no_value_does_not_make_another_member_valid():
+    class Ticket(BaseModel):
+        row: int = Field(serialization_alias="line")
+
+    class Place(BaseModel):
+        row: int = Field(0, serialization_alias="rank")
+        seat: int = Field(serialization_alias="line")
+        number: int = Field(0, serialization_alias="seat")
+
+    envelope = envelope_of(Annotated[Ticket | Place, Field(union_mode="left_to_right")])
+    value = envelope(events=[Place(seat=0)])
+    assert read_back(value, envelope) == value
+
+
+@st.composite
+def models(draw):
+    """Few names and keys, so that one member often writes what another reads."""
+    names = draw(st.lists(st.sampled_from("abc"), min_size=1, unique=True))
+    keys = draw(st.permutations([*names, *"xy"]))
+    if draw(st.booleans()):
+        keys = draw(st.permutations("abcxy"))
+    fields = {}
+    for name, key in zip(names, keys, strict=False):
+        default = draw(st.sampled_from([0, ...]))
+        fields[name] = (int, Field(default, serialization_alias=key))
+    extra = draw(st.sampled_from(["ignore", "allow", "forbid"]))
+    return pydantic.create_model("Member", __config__={"extra": extra}, **fields)
+
+
+@given(
+    members=st.tuples(models(), models()),
+    mode=st.sampled_from(["smart", "left_to_right"]),
+    wrapper=st.sampled_from([None, pydantic.BeforeValidator(dict)]),
+    number=st.integers(0, 1),
+)
+def test_what_pydantic_reads_back_equal_without_renaming_still_comes_back_equal(members, mode, wrapper, number):
+    envelope = envelope_of(Annotated[members[0] | members[1], Field(union_mode=mode), wrapper])
+    for member in members:
+        event = member(**dict.fromkeys(member.model_fields, number))
+        payload = json.dumps({"events": [event.model_dump(by_alias=True)]}).encode()
+        try:
+            (without_renaming,) = envelope.model_validate_json(payload).events
+        except pydantic.ValidationError:
+            continue
+        if without_renaming == event:
+            assert read(payload, envelope).events == [event]
