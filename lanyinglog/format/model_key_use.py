@@ -45,8 +45,10 @@ class KeyUse:
     """The keys that belong to no field."""
     missing: set[str | int] = field(default_factory=set)
     """The keys that would supply a required field."""
+    misfits: list[Entry] = field(default_factory=list)
+    """The keys of optional fields whose values do not fit. Without these keys the value may be valid."""
     functions: set[int] = field(default_factory=set)
-    """The ids of the application's validators and serializers, which may use keys that belong to no field."""
+    """The ids of the validators and serializers, which may use keys that belong to no field."""
     functions_with_unknown_keys: set[int] = field(default_factory=set)
     has_extras: bool = False
     """Whether an unknown key is in an object that does not ignore it."""
@@ -57,14 +59,16 @@ class KeyUse:
         self.moves += inner.moves
         self.unknown += inner.unknown
         self.missing |= inner.missing
+        self.misfits += inner.misfits
         self.functions |= inner.functions
         self.functions_with_unknown_keys |= inner.functions_with_unknown_keys
         self.has_extras |= inner.has_extras
         self.has_conflict |= inner.has_conflict
 
     def keeps_as_much_as(self, other: KeyUse) -> bool:
-        """False also if ``other`` has a function of its own, which may read a key that would be moved."""
-        if not other.functions <= self.functions:
+        """False also if ``other`` fits, and has a function of its own, which may read a key that would be moved."""
+        fits_better = other.has_conflict and not self.has_conflict
+        if not fits_better and not other.functions <= self.functions:
             return False
         return _places_within(self.unknown) <= _places_within(other.unknown)
 
@@ -86,6 +90,10 @@ class KeyUse:
 
     def supplies_field_of(self, other: KeyUse) -> bool:
         return any(path[0] in other.missing for move in self.moves for path in move.field.read)
+
+    def removes_misfit_of(self, other: KeyUse) -> bool:
+        removed = _places(move.source for move in self.moves if move.removes_source)
+        return not removed.isdisjoint(_places(other.misfits))
 
     def moves_required_field(self) -> bool:
         return any(move.is_required() for move in self.moves)

@@ -201,6 +201,8 @@ class Renaming:
             else:
                 distance += renamed.distance
             if source in field.read:
+                if renamed.distance >= MISMATCH and not field.is_required:
+                    self._key_use.misfits.append(Entry(given, str(source[0])))
                 result = with_value(result, source, renamed.value)
                 continue
             if source != (field.written,):

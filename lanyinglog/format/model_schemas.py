@@ -13,7 +13,9 @@ OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
 NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
 """The keys of a schema whose values describe no part of the type."""
-_WITHOUT_PARTS = (*SCALARS, "bytes", "date", "datetime", "none", "time", "timedelta", "url", "uuid")
+_NUMBERS = ("complex", "fraction")
+_TIMES = ("date", "datetime", "time", "timedelta")
+_WITHOUT_PARTS = (*SCALARS, *_NUMBERS, *_TIMES, "bytes", "multi-host-url", "none", "url", "uuid")
 _VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 
 
@@ -53,19 +55,24 @@ def has_wrong_shape(value: object, schema: Schema) -> bool:
     if kind == "literal":
         return value not in values_of(schema["expected"])
     if kind == "enum":
-        return value not in values_of(schema["members"])
+        has_own_lookup = _module_of(schema["cls"]._missing_) != "enum"
+        return not has_own_lookup and value not in values_of(schema["members"])
     if isinstance(value, dict):
-        return kind in ("decimal", "frozenset", "list", "set", "tuple")
+        return kind in ("decimal", "deque", "frozenset", "list", "set", "tuple")
     return kind in ("dict", *OBJECTS)
 
 
 def may_repair_input(schema: Schema) -> bool:
     """Whether pydantic may accept a value that the inner schema refuses."""
     if schema["type"] in ("function-before", "function-wrap"):
-        return True
+        return _module_of(schema["function"]["function"]) != "pydantic.networks"  # that one only wraps a parsed URL
     if schema.get("custom_init"):
         return True
     return schema.get("on_error") in ("omit", "default")
+
+
+def _module_of(function: object) -> str | None:
+    return getattr(function, "__module__", None)
 
 
 def functions_with_own_keys(schema: Schema) -> set[int]:

@@ -123,16 +123,20 @@ def _is_no_rival(other: Member, closest: Member) -> bool:
     """Whether renaming for ``closest`` is safe beside ``other``. This spares the validators a further run."""
     ours = closest.key_use
     theirs = other.key_use
+    if ours.removes_misfit_of(theirs):
+        return False
     if other.distance >= CONFLICT:
         return True
-    if other.distance >= MISSING_FIELD:
-        return not ours.supplies_field_of(theirs)
-    if ours.moves_key_of(theirs):
-        return False
-    if theirs.has_conflict and not ours.has_conflict:  # only a validator that ``closest`` lacks may repair it
-        return theirs.functions <= ours.functions
     if ours.supplies_field_of(theirs):
         return False
+    if not other.is_possible:
+        return True
+    if ours.moves_key_of(theirs):
+        return False
+    if ours.functions != theirs.functions:  # a validator of only one member may read or repair anything
+        return False
+    if theirs.has_conflict and not ours.has_conflict:
+        return True
     if ours.moves_required_field():  # so ``closest`` is not the original member
         return ours.keeps_more_than(theirs)
     if theirs.moves_required_field():  # renaming may make ``other`` valid

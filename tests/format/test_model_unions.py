@@ -3,6 +3,7 @@
 import itertools
 import json
 import tracemalloc
+from collections import deque
 from enum import Enum
 from typing import Annotated, Any, Literal
 
@@ -553,7 +554,10 @@ def test_a_member_keeps_its_key_if_a_validator_outside_supplies_its_field(extra)
         assert read(b'{"till":1,"event":{"id":5}}', envelope).event == Sale(id=5, till=1)
 
 
-@pytest.mark.parametrize("other", [str, Literal["all"], Enum("Size", "small"), list[Cups], dict[str, list[int]]])
+@pytest.mark.parametrize(
+    "other",
+    [str, Literal["all"], Enum("Size", "small"), list[Cups], deque[int], dict[str, list[int]], pydantic.PostgresDsn],
+)
 @pytest.mark.parametrize("wrapper", [None, pydantic.BeforeValidator(lambda value: value)])
 def test_a_member_of_another_shape_costs_no_second_validation(other, wrapper):
     seen = []
@@ -684,12 +688,13 @@ def test_a_member_is_renamed_although_its_tag_is_still_in_the_envelope(extra):
     assert read(b'{"tag":"signup","event":{"userId":5}}', Envelope).event == Signup(user_id=5)
 
 
-def test_a_member_whose_validator_reads_its_written_key_stays_selected():
+@pytest.mark.parametrize("default", [..., 0])
+def test_a_member_whose_validator_reads_its_written_key_stays_selected(default):
     class Guest(BaseModel):
-        user_id: int = Field(serialization_alias="userId")
+        user_id: int = Field(default, serialization_alias="userId")
 
     class Owner(BaseModel):
-        user_id: int = Field(serialization_alias="userId")
+        user_id: int = Field(default, serialization_alias="userId")
 
         @pydantic.model_validator(mode="before")
         @classmethod
@@ -724,6 +729,65 @@ def test_a_move_that_changes_no_value_does_not_make_another_member_valid():
     envelope = envelope_of(Annotated[Ticket | Place, Field(union_mode="left_to_right")])
     value = envelope(events=[Place(seat=0)])
     assert read_back(value, envelope) == value
+
+
+def test_a_member_whose_constructor_reads_its_written_keys_stays_selected():
+    class Visit(BaseModel):
+        user_id: int = Field(serialization_alias="userId")
+
+    class Order(Visit):
+        order_id: int = Field(serialization_alias="orderId")
+
+        def __init__(self, **fields):
+            super().__init__(user_id=fields["userId"], order_id=fields["orderId"])
+
+    payload = b'{"events":[{"userId":1,"orderId":2}]}'
+    assert read(payload, envelope_of(Visit | Order)).events == [Order(userId=1, orderId=2)]
+
+
+def test_a_removed_key_does_not_make_another_member_valid():
+    class Counter(BaseModel):
+        items: int = 0
+
+    class Order(BaseModel, extra="forbid"):
+        lines: list[str] = Field(serialization_alias="items")
+
+        def __init__(self, **fields):
+            super().__init__(lines=fields["items"])
+
+    envelope = envelope_of(Annotated[Counter | Order, Field(union_mode="left_to_right")])
+    assert read(b'{"events":[{"items":["tea"]}]}', envelope).events == [Order(items=["tea"])]
+
+
+def test_a_renamed_tag_decides_although_another_member_has_a_validator():
+    class Opened(Stripping):
+        event_type: Literal["opened"] = Field("opened", serialization_alias="eventType")
+
+    class Closed(BaseModel):
+        event_type: Literal["closed"] = Field("closed", serialization_alias="eventType")
+
+    assert read(b'{"events":[{"eventType":"closed"}]}', envelope_of(Opened | Closed)).events == [Closed()]
+
+
+def test_an_enum_with_its_own_lookup_may_read_an_object():
+    class Colour(Enum):
+        RED = "r"
+
+        @classmethod
+        def _missing_(cls, value):
+            return cls(value["code"])
+
+    class Paint(BaseModel, extra="forbid"):
+        colour: Colour
+        id: int
+
+    class Other(BaseModel, extra="forbid"):
+        colour: dict
+        other_id: int = Field(0, serialization_alias="id")
+
+    envelope = envelope_of(Paint | Other)
+    payload = b'{"events":[{"colour":{"code":"r"},"id":5}]}'
+    assert read(payload, envelope) == envelope.model_validate_json(payload)
 
 
 @st.composite
