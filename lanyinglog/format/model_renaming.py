@@ -50,8 +50,11 @@ def rename(aliases: AliasMap, payload: bytes, *, takes_names: bool = True) -> by
     """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
     if not aliases.may_have_unread_keys(payload):
         return payload
-    document = json.loads(payload)
-    renamed = Renaming(aliases, takes_names).walk(document, aliases.schema).value
+    try:
+        document = json.loads(payload)
+        renamed = Renaming(aliases, takes_names).walk(document, aliases.schema).value
+    except RecursionError:  # pydantic reads deeper documents than the walk, and released programs rely on that
+        return payload
     if renamed == document:
         return payload
     return json.dumps(renamed).encode()
@@ -107,6 +110,10 @@ class Renaming:
         else:
             renamed = self.walk(value, inner)
         functions = functions_with_own_keys(wrapper)
+        if not functions:
+            return renamed
+        if not isinstance(value, dict) and renamed == Renamed(value, 0):  # nothing in it is moved, or needs repair
+            return renamed
         self._key_use.functions |= functions
         if len(self._key_use.unknown) > unknown_before:
             self._key_use.functions_with_unknown_keys |= functions

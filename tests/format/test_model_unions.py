@@ -437,7 +437,8 @@ def test_a_discriminator_function_gets_the_renamed_and_validated_value():
 
 
 def envelope_of(kind):
-    return pydantic.create_model("Envelope", till_id=(int, Field(0, serialization_alias="tillId")), events=list[kind])
+    till_id = Field(0, serialization_alias="tillId")
+    return pydantic.create_model("Envelope", till_id=(int, till_id), events=(list[kind], ...))
 
 
 @pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
@@ -520,14 +521,32 @@ def test_a_moved_default_does_not_make_an_earlier_member_with_fewer_fields_valid
     assert read(b'{"events":[{"Name":"","table":3}]}', envelope).events == [Guest(table=3)]
 
 
-def test_another_member_is_selected_before_a_moved_value_is_lost():
+@pytest.mark.parametrize("link_type", [str, pydantic.HttpUrl])
+def test_another_member_is_selected_before_a_moved_value_is_lost(link_type):
     class Customer(BaseModel):
         name: str = Field(serialization_alias="Name")
+        link: link_type
 
     class Guest(BaseModel):
         name: str = Field("", serialization_alias="Name")
+        link: link_type
 
-    assert read(b'{"events":[{"Name":"Li"}]}', envelope_of(Customer | Guest)).events == [Customer(name="Li")]
+    payload = b'{"events":[{"Name":"Li","link":"http://tea.example/"}]}'
+    assert read(payload, envelope_of(Customer | Guest)).events == [Customer(name="Li", link="http://tea.example/")]
+
+
+@pytest.mark.parametrize("depth", [10, 100, 190])
+def test_a_document_may_be_as_deep_as_pydantic_allows(depth):
+    class Leaf(BaseModel):
+        user_id: int = Field(0, serialization_alias="userId")
+
+    class Node(BaseModel):
+        child: "Node | Leaf"
+
+    node = read(b'{"child":' * depth + b'{"userId":0}' + b"}" * depth, Node)
+    for _ in range(depth):
+        node = node.child
+    assert node == Leaf()
 
 
 @pytest.mark.parametrize("extra", ["ignore", "forbid"])
@@ -591,6 +610,7 @@ def test_a_clear_choice_runs_a_validator_no_more_often_than_pydantic_does(union)
     class Sale(Stripping):
         tag: Literal["sale"] = "sale"
         cup_count: int = Field(1, serialization_alias="cups")
+        link: pydantic.HttpUrl | None = None
 
         def model_post_init(self, context):
             seen.append(type(self))
@@ -612,13 +632,13 @@ def test_a_clear_choice_runs_a_validator_no_more_often_than_pydantic_does(union)
         "more fields": Sale | Delivery,
     }
     envelope = envelope_of(kinds[union])
-    payload = b'{"events":[{"userName":"Li","tag":"sale","cups":2}]}'
+    payload = b'{"events":[{"userName":"Li","tag":"sale","cups":2,"link":"http://tea.example/"}]}'
     envelope.model_validate_json(payload)
     by_pydantic = seen.copy()
     seen.clear()
     (event,) = read(payload, envelope).events
     assert seen == by_pydantic
-    assert event == Sale(user_name="Li", cup_count=2)
+    assert event == Sale(user_name="Li", cup_count=2, link="http://tea.example/")
 
 
 @pytest.mark.parametrize("is_admin_first", [False, True])
