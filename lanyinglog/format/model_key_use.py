@@ -12,7 +12,7 @@ _Place = tuple[int, str]
 """The id of a JSON object, and one of its keys."""
 
 
-class Entry(NamedTuple):
+class StoredKey(NamedTuple):
     owner: dict[str, Any]
     key: str
 
@@ -20,7 +20,7 @@ class Entry(NamedTuple):
 class Move(NamedTuple):
     """A field that is stored under a key that pydantic does not read."""
 
-    source: Entry
+    source: StoredKey
     field: AliasedField
     removes_source: bool
     read_instead: object
@@ -41,11 +41,11 @@ class KeyUse:
     """What one walk has found in the objects of a value, at any depth."""
 
     moves: list[Move] = field(default_factory=list)
-    unknown: list[Entry] = field(default_factory=list)
+    unknown: list[StoredKey] = field(default_factory=list)
     """The keys that belong to no field."""
     missing: set[str | int] = field(default_factory=set)
     """The keys that would supply a required field."""
-    misfits: list[Entry] = field(default_factory=list)
+    misfits: list[StoredKey] = field(default_factory=list)
     """The keys of optional fields whose values do not fit. Without these keys the value may be valid."""
     functions: set[int] = field(default_factory=set)
     """The ids of the validators and serializers, which may use keys that belong to no field."""
@@ -108,14 +108,14 @@ class KeyUse:
         return bool(sources - moved_too - _places_within(self.unknown))
 
 
-def _places(entries: Iterable[Entry]) -> set[_Place]:
-    return {(id(owner), key) for owner, key in entries}
+def _places(keys: Iterable[StoredKey]) -> set[_Place]:
+    return {(id(owner), key) for owner, key in keys}
 
 
-def _places_within(entries: list[Entry]) -> set[_Place]:
-    """The places of ``entries``, and all places in their values."""
-    places = _places(entries)
-    pending = [owner[key] for owner, key in entries]
+def _places_within(keys: list[StoredKey]) -> set[_Place]:
+    """The places of ``keys``, and all places in their values."""
+    places = _places(keys)
+    pending = [owner[key] for owner, key in keys]
     while pending:
         value = pending.pop()
         if isinstance(value, dict):

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_aliases import ABSENT, AliasedField, AliasMap, KeyPath, is_default
-from lanyinglog.format.model_key_use import Entry, KeyUse, Move
+from lanyinglog.format.model_key_use import KeyUse, Move, StoredKey
 from lanyinglog.format.model_schemas import (
     INNER_SCHEMAS,
     OBJECTS,
@@ -30,7 +30,7 @@ from lanyinglog.format.model_schemas import (
     members_of,
     values_of,
 )
-from lanyinglog.format.model_unions import CONFLICT, MISMATCH, MISSING_FIELD, Member, Selection
+from lanyinglog.format.model_unions import CONFLICT, MISMATCH, MISSING_FIELD, MemberSelection, UnionMember
 from lanyinglog.format.models import MASK
 
 _UNWRITTEN_FIELD = 1_000_000
@@ -70,7 +70,7 @@ class Renaming:
         self.aliases = aliases
         self._takes_names = takes_names
         # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
-        self._unions: dict[tuple[int, int, bool], Member] = {}
+        self._unions: dict[tuple[int, int, bool], UnionMember] = {}
         self._key_use = KeyUse()
         self._is_inside_validator = False
 
@@ -154,16 +154,16 @@ class Renaming:
         self._key_use.add(selected.key_use)
         return Renamed(selected.value, selected.distance)
 
-    def _select(self, value: Any, union: Schema, members: list[Member]) -> Member:
+    def _select(self, value: Any, union: Schema, members: list[UnionMember]) -> UnionMember:
         ask_pydantic = partial(self.aliases.selected_position, union)
-        return Selection(value, members, ask_pydantic, self._is_inside_validator).select()
+        return MemberSelection(value, members, ask_pydantic, self._is_inside_validator).select()
 
-    def _member(self, value: Any, schema: Schema) -> Member:
+    def _member(self, value: Any, schema: Schema) -> UnionMember:
         outside = self._key_use
         inside = self._key_use = KeyUse()
         renamed = self.walk(value, schema)
         self._key_use = outside
-        return Member(renamed.value, renamed.distance, inside)
+        return UnionMember(renamed.value, renamed.distance, inside)
 
     def _array(self, items: list[Any], schema: Schema) -> Renamed:
         by_position = schema.get("items_schema") or schema.get("arguments_schema")
@@ -188,7 +188,7 @@ class Renaming:
         unknown = given.keys() - {source[0] for source in sources.values()}
         ignores_extras = id(schema) in self.aliases.ignoring_extras
         if unknown:
-            self._key_use.unknown += [Entry(given, key) for key in unknown - computed_keys(schema)]
+            self._key_use.unknown += [StoredKey(given, key) for key in unknown - computed_keys(schema)]
             self._key_use.has_extras |= not ignores_extras
         distance = MISMATCH * len(unknown)
         result = dict(given)
@@ -209,7 +209,7 @@ class Renaming:
                 distance += renamed.distance
             if source in field.read:
                 if renamed.distance >= MISMATCH and not field.is_required:
-                    self._key_use.misfits.append(Entry(given, str(source[0])))
+                    self._key_use.misfits.append(StoredKey(given, str(source[0])))
                 result = with_value(result, source, renamed.value)
                 continue
             if source != (field.written,):
@@ -218,7 +218,9 @@ class Renaming:
             removes_source = source[0] in read_keys or not ignores_extras
             if removes_source:
                 result.pop(str(source[0]), None)
-            self._key_use.moves.append(Move(Entry(given, str(source[0])), field, removes_source, _read(given, field)))
+            self._key_use.moves.append(
+                Move(StoredKey(given, str(source[0])), field, removes_source, _read(given, field))
+            )
             if is_null_for_default:
                 continue
             target = min(field.read, key=len)

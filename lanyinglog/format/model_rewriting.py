@@ -13,7 +13,7 @@ import msgspec
 from lanyinglog.format.model_aliases import AliasedField, AliasMap, KeyPath
 from lanyinglog.format.model_renaming import Renamed, Renaming, value_at, with_value
 from lanyinglog.format.model_schemas import Schema
-from lanyinglog.format.model_unions import MISMATCH, Member
+from lanyinglog.format.model_unions import MISMATCH, UnionMember
 
 _parse_exactly = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
@@ -52,7 +52,7 @@ class _Rewriting(Renaming):
         document = _parse_exactly(payload)
         return msgspec.json.encode(self.walk(document, self.aliases.schema).value)
 
-    def _select(self, value: Any, union: Schema, members: list[Member]) -> Member:
+    def _select(self, value: Any, union: Schema, members: list[UnionMember]) -> UnionMember:
         """pydantic is not asked, because rewriting moves no key to a place where it would look."""
         return min(members, key=lambda member: (member.distance, member.value != value))
 

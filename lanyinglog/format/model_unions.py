@@ -21,7 +21,7 @@ CONFLICT = MISMATCH**3
 
 
 @dataclass(eq=False)
-class Member:
+class UnionMember:
     """The result of a walk along one member of a union."""
 
     value: Any
@@ -33,17 +33,17 @@ class Member:
         return self.distance < MISSING_FIELD
 
 
-class Selection(NamedTuple):
+class MemberSelection(NamedTuple):
     """One value, and the members of its union in their order."""
 
     stored: Any
-    members: list[Member]
+    members: list[UnionMember]
     ask_pydantic: Callable[[Any], int | None]
     """Gives the position of the member that pydantic selects for a value. It may run the application's validators."""
     is_inside_validator: bool
     """Whether a validator may change the value before the union gets it, which pydantic's answer does not show."""
 
-    def select(self) -> Member:
+    def select(self) -> UnionMember:
         by_distance = sorted(self.members, key=lambda member: (member.distance, member.value != self.stored))
         closest, *others = by_distance
         if closest.value == self.stored:
@@ -55,7 +55,7 @@ class Selection(NamedTuple):
             return self._first_accepted(by_distance)
         return self._original_or_better(original, by_distance)
 
-    def _first_accepted(self, by_distance: list[Member]) -> Member:
+    def _first_accepted(self, by_distance: list[UnionMember]) -> UnionMember:
         """For a value that pydantic refuses as it is stored."""
         closest = by_distance[0]
         if self._may_be_completed(closest):
@@ -65,7 +65,7 @@ class Selection(NamedTuple):
                 return self._as_confirmed(member)
         return self._as_unconfirmed(closest)  # the value may still be valid inside its enclosing model
 
-    def _original_or_better(self, original: Member, by_distance: list[Member]) -> Member:
+    def _original_or_better(self, original: UnionMember, by_distance: list[UnionMember]) -> UnionMember:
         others = [member for member in by_distance if member.is_possible and member is not original]
         for member in others:
             if not member.key_use.keeps_more_than(original.key_use):
@@ -83,20 +83,20 @@ class Selection(NamedTuple):
                     return self._as_confirmed(member)
         return self._without_renaming(original)
 
-    def _may_be_completed(self, member: Member) -> bool:
+    def _may_be_completed(self, member: UnionMember) -> bool:
         """Whether an enclosing validator may supply a field that ``member`` lacks."""
         return self.is_inside_validator and bool(member.key_use.missing)
 
-    def _is_selected(self, member: Member) -> bool:
+    def _is_selected(self, member: UnionMember) -> bool:
         return self._selected_for(member.value) is member
 
-    def _selected_for(self, value: Any) -> Member | None:
+    def _selected_for(self, value: Any) -> UnionMember | None:
         position = self.ask_pydantic(value)
         if position is None:
             return None
         return self.members[position]
 
-    def _as_confirmed(self, member: Member) -> Member:
+    def _as_confirmed(self, member: UnionMember) -> UnionMember:
         """pydantic selects ``member``, unless an enclosing validator makes it select one that reads a moved key."""
         if not self.is_inside_validator:
             return member
@@ -105,21 +105,21 @@ class Selection(NamedTuple):
                 return self._without_renaming(member)
         return member
 
-    def _as_unconfirmed(self, member: Member) -> Member:
+    def _as_unconfirmed(self, member: UnionMember) -> UnionMember:
         """pydantic may select any member, so none of them may lose a key."""
         if self._readers_of_moved_keys(member):
             return self._without_renaming(member)
         return member
 
-    def _readers_of_moved_keys(self, member: Member) -> list[Member]:
+    def _readers_of_moved_keys(self, member: UnionMember) -> list[UnionMember]:
         fitting = [other for other in self.members if other.is_possible and not other.key_use.has_conflict]
         return [other for other in fitting if member.key_use.moves_key_of(other.key_use)]
 
-    def _without_renaming(self, member: Member) -> Member:
-        return Member(self.stored, member.distance, replace(member.key_use, moves=[]))
+    def _without_renaming(self, member: UnionMember) -> UnionMember:
+        return UnionMember(self.stored, member.distance, replace(member.key_use, moves=[]))
 
 
-def _is_no_rival(other: Member, closest: Member) -> bool:
+def _is_no_rival(other: UnionMember, closest: UnionMember) -> bool:
     """Whether renaming for ``closest`` is safe beside ``other``. This spares the validators a further run."""
     ours = closest.key_use
     theirs = other.key_use
