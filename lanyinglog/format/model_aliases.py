@@ -5,12 +5,20 @@ from __future__ import annotations
 import json
 import re
 import sys
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_write_null, position_validator
+from lanyinglog.format.model_schemas import (
+    NO_SCHEMAS,
+    OBJECTS,
+    Schema,
+    may_write_null,
+    members_call_functions,
+    position_validator,
+)
 from lanyinglog.format.models import MASK, to_builtins
 
 KeyPath = tuple[str | int, ...]
@@ -26,6 +34,8 @@ class AliasedField(NamedTuple):
     is_set_by_class: bool
     """Whether it is a dataclass's field with ``init=False``."""
     is_excluded: bool
+    shares_written_key: bool
+    """Whether another field is written under the same key, so that the value there may be that field's."""
     validation_changes_default: bool
 
 
@@ -39,6 +49,7 @@ class AliasMap:
         """By the id of an object's schema."""
         self.ignoring_extras: set[int] = set()
         self._position_validators: dict[int, Any] = {}
+        self._calls_functions: dict[int, bool] = {}
         self._writes_null: dict[int, bool] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
@@ -68,6 +79,12 @@ class AliasMap:
                 self._position_validators[id(union)] = position_validator(union, self.definitions)
             return int(self._position_validators[id(union)].validate_json(json.dumps(value)))
         return None
+
+    def selecting_calls_functions(self, union: Schema) -> bool:
+        """Whether `selected_position` may run a validator or other code of the application."""
+        if id(union) not in self._calls_functions:
+            self._calls_functions[id(union)] = members_call_functions(union, self.definitions)
+        return self._calls_functions[id(union)]
 
     def _collect(self, part: object, config: Schema) -> None:
         if isinstance(part, list | tuple):
@@ -112,13 +129,18 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
     fields = schema["fields"]
     if isinstance(fields, list):
         fields = {field["name"]: field for field in fields}
+    written_keys = {name: field.get("serialization_alias") or name for name, field in fields.items()}
+    writers: defaultdict[str, set[str]] = defaultdict(set)
+    for name, field in fields.items():
+        if not field.get("serialization_exclude"):
+            writers[written_keys[name]].add(name)
     for name, field in fields.items():
         read = []
         if config.get("validate_by_alias", True):
             read = _paths_of(field.get("validation_alias"))
         if not read or config.get("validate_by_name") or config.get("populate_by_name"):
             read.append((name,))
-        written = field.get("serialization_alias") or name
+        written = written_keys[name]
         yield AliasedField(
             name,
             written,
@@ -127,6 +149,7 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
             is_required=_is_required(field, schema),
             is_set_by_class=field.get("init") is False,
             is_excluded=bool(field.get("serialization_exclude")),
+            shares_written_key=bool(writers[written] - {name}),
             validation_changes_default=_may_change_default(field["schema"]),
         )
 

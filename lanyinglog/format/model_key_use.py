@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_aliases import ABSENT, AliasedField, is_default
+from lanyinglog.format.model_schemas import is_tag
 
 _Place = tuple[int, str]
 """The id of a JSON object, and one of its keys."""
@@ -100,6 +101,16 @@ class KeyUse:
 
     def changes_values(self) -> bool:
         return any(move.changes_value() for move in self.moves)
+
+    def reads_all_as_stored(self) -> bool:
+        """Whether the value fits this type without the moves, and loses nothing that a field would get by them."""
+        if self.has_conflict or self.missing or self.misfits or self.has_extras:
+            return False
+        if any(move.removes_source for move in self.moves):
+            return False
+        if any(is_tag(move.field.schema) for move in self.moves):  # only a moved tag makes the other members refuse
+            return False
+        return not self.moves_required_field() and not self.changes_values()
 
     def _reads_in_place(self, moves: list[Move]) -> bool:
         """Whether this type reads the source of one of ``moves`` where it is."""

@@ -156,7 +156,8 @@ class Renaming:
 
     def _select(self, value: Any, union: Schema, members: list[UnionMember]) -> UnionMember:
         ask_pydantic = partial(self.aliases.selected_position, union)
-        return MemberSelection(value, members, ask_pydantic, self._is_inside_validator).select()
+        calls_functions = self.aliases.selecting_calls_functions(union)
+        return MemberSelection(value, members, ask_pydantic, calls_functions, self._is_inside_validator).select()
 
     def _member(self, value: Any, schema: Schema) -> UnionMember:
         outside = self._key_use
@@ -267,6 +268,10 @@ class Renaming:
             if name not in sources and key in given and key not in taken:
                 sources[name] = (key,)
                 taken.add(key)
+        for field in fields:
+            source = sources.get(field.name)
+            if field.shares_written_key and source == (field.written,) and source not in field.read:
+                del sources[field.name]
         if not self._takes_names:
             is_as_written = given.keys() == {field.written for field in fields}
             for field in fields:

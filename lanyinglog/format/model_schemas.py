@@ -55,11 +55,14 @@ def has_wrong_shape(value: object, schema: Schema) -> bool:
     if kind == "literal":
         return value not in values_of(schema["expected"])
     if kind == "enum":
-        has_own_lookup = _module_of(schema["cls"]._missing_) != "enum"
-        return not has_own_lookup and value not in values_of(schema["members"])
+        return not _has_own_lookup(schema) and value not in values_of(schema["members"])
     if isinstance(value, dict):
         return kind in ("decimal", "deque", "frozenset", "list", "set", "tuple")
     return kind in ("dict", *OBJECTS)
+
+
+def _has_own_lookup(enum: Schema) -> bool:
+    return _module_of(enum["cls"]._missing_) != "enum"
 
 
 def may_repair_input(schema: Schema) -> bool:
@@ -104,6 +107,46 @@ def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
     copy = union | {"choices": choices}
     copy.pop("ref", None)  # a recursive member must still refer to the real union
     return _validator_of(copy, definitions)
+
+
+def members_call_functions(union: Schema, definitions: dict[str, Schema]) -> bool:
+    """Whether `position_validator` may call a function, at any depth of a member."""
+    if isinstance(union["choices"], dict):
+        return False
+    return any(map(_calls_function, _schemas_in(union, definitions)))
+
+
+def _schemas_in(schema: Schema, definitions: dict[str, Schema]) -> Iterator[Schema]:
+    """Without recursion, because a chain of references can be longer than Python's limit."""
+    visited = set()
+    pending: list[object] = [schema]
+    while pending:
+        part = pending.pop()
+        if id(part) in visited:
+            continue
+        visited.add(id(part))
+        if isinstance(part, list | tuple):
+            pending.extend(part)
+        elif not isinstance(part, dict):
+            continue
+        elif not isinstance(part.get("type"), str):  # fields by their names
+            pending.extend(part.values())
+        elif part["type"] == "definition-ref":
+            pending.append(definitions[part["schema_ref"]])
+        else:
+            yield part
+            pending.extend(child for key, child in part.items() if key not in NO_SCHEMAS)
+
+
+def _calls_function(schema: Schema) -> bool:
+    """pydantic's own functions count too, because some of them wrap the application's."""
+    if schema["type"] == "enum":
+        return _has_own_lookup(schema)
+    if schema["type"] in _VALIDATORS or callable(schema.get("discriminator")):
+        return True
+    if "default_factory" in schema:
+        return schema["default_factory"] not in (dict, list, set)
+    return bool(schema.get("custom_init") or schema.get("post_init"))
 
 
 def _giving(result: int, schema: Schema) -> Any:

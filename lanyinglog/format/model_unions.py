@@ -2,6 +2,9 @@
 
 Renaming can make pydantic select another member, and released programs rely on its choice for the value as it is
 stored. That choice, the original member, therefore stands unless it loses a part of the value that another one keeps.
+
+Asking pydantic runs the members' validators once more, which changes the result of one that has state. If the members
+have validators, a value that one of them reads whole therefore stays as it is.
 """
 
 from __future__ import annotations
@@ -39,7 +42,9 @@ class MemberSelection(NamedTuple):
     stored: Any
     members: list[UnionMember]
     ask_pydantic: Callable[[Any], int | None]
-    """Gives the position of the member that pydantic selects for a value. It may run the application's validators."""
+    """Gives the position of the member that pydantic selects for a value."""
+    asking_calls_functions: bool
+    """Whether `ask_pydantic` may run the application's code, such as a validator that refuses a repeated id."""
     is_inside_validator: bool
     """Whether a validator may change the value before the union gets it, which pydantic's answer does not show."""
 
@@ -50,10 +55,21 @@ class MemberSelection(NamedTuple):
             return closest
         if all(_is_no_rival(other, closest) for other in others):
             return closest
+        if self.asking_calls_functions:
+            for member in by_distance:
+                if self._needs_no_renaming(member):
+                    return self._without_renaming(member)
         original = self._selected_for(self.stored)
         if original is None:
             return self._first_accepted(by_distance)
         return self._original_or_better(original, by_distance)
+
+    def _needs_no_renaming(self, member: UnionMember) -> bool:
+        """Whether ``member`` gets from the stored value all that any member would get from a renamed one."""
+        if not member.is_possible or not member.key_use.reads_all_as_stored():
+            return False
+        others = [other.key_use for other in self.members if other.is_possible and other is not member]
+        return not any(other.knows_more_than(member.key_use) for other in others)
 
     def _first_accepted(self, by_distance: list[UnionMember]) -> UnionMember:
         """For a value that pydantic refuses as it is stored."""
@@ -61,6 +77,8 @@ class MemberSelection(NamedTuple):
         if self._may_be_completed(closest):
             return self._as_unconfirmed(closest)
         for member in by_distance:
+            if closest.key_use.keeps_more_than(member.key_use):  # an invalid value must not become a smaller member
+                continue
             if member.is_possible and self._is_selected(member):
                 return self._as_confirmed(member)
         return self._as_unconfirmed(closest)  # the value may still be valid inside its enclosing model

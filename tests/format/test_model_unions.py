@@ -641,6 +641,114 @@ def test_a_clear_choice_runs_a_validator_no_more_often_than_pydantic_does(union)
     assert event == Sale(user_name="Li", cup_count=2, link="http://tea.example/")
 
 
+def sale_that_calls(hook, record):
+    """A model that has ``record`` called in one of the ways in which pydantic runs an application's code."""
+
+    def passing(value):
+        record()
+        return value
+
+    class Sale(BaseModel):
+        id: int
+        amount: Any
+        note: str = ""
+
+    class WithValidator(Sale):
+        id: Annotated[int, pydantic.AfterValidator(passing)]
+
+    class WithModelValidator(Sale):
+        check = pydantic.model_validator(mode="before")(staticmethod(passing))
+
+    class WithFactory(Sale):
+        note: str = Field(default_factory=lambda: passing(""))
+
+    class WithPostInit(Sale):
+        def model_post_init(self, context):
+            record()
+
+    class WithConstructor(Sale):
+        def __init__(self, **fields):
+            super().__init__(**passing(fields))
+
+    class Amount(Enum):
+        MANY = 0
+
+        @classmethod
+        def _missing_(cls, value):
+            return passing(cls.MANY)
+
+    class WithEnum(Sale):
+        amount: Amount
+
+    return {
+        "validator": WithValidator,
+        "model validator": WithModelValidator,
+        "factory": WithFactory,
+        "post_init": WithPostInit,
+        "constructor": WithConstructor,
+        "enum": WithEnum,
+    }[hook]
+
+
+@pytest.mark.parametrize("is_used_twice", [False, True])
+@pytest.mark.parametrize("hook", ["validator", "model validator", "factory", "post_init", "constructor", "enum"])
+def test_a_value_that_needs_no_renaming_runs_code_as_often_as_pydantic_does(hook, is_used_twice):
+    calls = []
+    sale = sale_that_calls(hook, lambda: calls.append(hook))
+
+    class Refund(BaseModel):
+        sale_id: int = Field(serialization_alias="id")
+        amount: int
+
+    envelope = envelope_of(Refund | sale)
+    if is_used_twice:  # the union then has only a reference to the member's schema
+        envelope = pydantic.create_model("Envelope", __base__=envelope, first=(sale | None, None))
+    payload = b'{"events":[{"id":5,"amount":2}]}'
+    expected = envelope.model_validate_json(payload)
+    by_pydantic = calls.copy()
+    calls.clear()
+    assert read(payload, envelope) == expected
+    assert calls == by_pydantic != []
+
+
+def test_a_validator_outside_that_renames_keys_costs_no_second_validation():
+    seen = []
+
+    class Sale(BaseModel):
+        sale_id: int = Field(serialization_alias="id")
+        note: str = ""
+
+        def model_post_init(self, context):
+            seen.append(self.sale_id)
+
+    class Refund(BaseModel):
+        refund_id: int = Field(serialization_alias="id")
+
+    from_written_key = pydantic.BeforeValidator(lambda event: {"sale_id": event["id"]})
+    (event,) = read(b'{"events":[{"id":5}]}', envelope_of(Annotated[Sale | Refund, from_written_key])).events
+    assert seen == [event.sale_id] == [5]
+
+
+def test_a_member_with_a_validator_is_renamed_if_no_member_reads_the_value_as_it_is():
+    class Sale(BaseModel):
+        sale_id: int = Field(serialization_alias="id")
+        amount: int = Field(ge=0)
+
+    class Refund(BaseModel):
+        refund_id: int = Field(serialization_alias="id")
+        amount: float
+
+        @pydantic.field_validator("amount")
+        @classmethod
+        def negative(cls, amount):
+            assert amount < 0
+            return amount
+
+    envelope = envelope_of(Refund | Sale)
+    value = envelope(events=[Sale(sale_id=5, amount=2), Refund(refund_id=6, amount=-2.5)])
+    assert read_back(value, envelope) == value
+
+
 @pytest.mark.parametrize("is_admin_first", [False, True])
 def test_a_shared_validator_is_no_reason_to_lose_a_key(is_admin_first):
     class Admin(Stripping):
@@ -787,6 +895,92 @@ def test_a_renamed_tag_decides_although_another_member_has_a_validator():
         event_type: Literal["closed"] = Field("closed", serialization_alias="eventType")
 
     assert read(b'{"events":[{"eventType":"closed"}]}', envelope_of(Opened | Closed)).events == [Closed()]
+
+
+def test_a_refused_value_is_renamed_although_another_member_has_a_validator():
+    class Opened(Stripping):
+        tag: Literal["opened"]
+
+    class Closed(BaseModel):
+        tag: Literal["closed"]
+        order_id: int = Field(serialization_alias="orderId")
+
+    payload = b'{"events":[{"tag":"closed","orderId":5}]}'
+    assert read(payload, envelope_of(Opened | Closed)).events == [Closed(tag="closed", order_id=5)]
+
+
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+def test_a_key_that_two_fields_write_goes_only_to_the_field_that_reads_it(extra):
+    class Order(BaseModel, extra=extra):
+        old_id: int = Field(0, serialization_alias="id")
+        id: int
+
+    assert read_back(Order(id=5), Order) == Order(id=5)
+
+
+def test_an_excluded_field_takes_no_key_that_another_field_writes():
+    class User(BaseModel):
+        password: str = Field("", validation_alias="pw", exclude=True)
+        digest: str = Field("", alias="password")
+
+    assert read_back(User(password="hash"), User) == User(password="hash")
+
+
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+@pytest.mark.parametrize("default", [..., 1])
+def test_a_validator_is_no_reason_to_lose_a_value(default, extra):
+    class Order(Stripping, extra=extra):
+        id: int
+        cups: int = Field(default, serialization_alias="Cups")
+
+    class Refund(BaseModel):
+        id: int
+        reason: str = ""
+
+    payload = b'{"events":[{"id":1,"Cups":5}]}'
+    assert read(payload, envelope_of(Order | Refund)).events == [Order(id=1, cups=5)]
+
+
+@pytest.mark.parametrize("foreign", [{}, {"channel": "web"}, {"time": "2027-01-04T08:00:00+00:00"}])
+def test_a_validator_that_refuses_a_repeated_id_refuses_only_that(foreign):
+    seen = set()
+
+    class Order(BaseModel):
+        id: int
+        tea: str
+        time: pydantic.AwareDatetime | None = None
+        note: str = Field("", serialization_alias="Note")
+
+        def model_post_init(self, context):
+            if self.id in seen:
+                raise ValueError("repeated id")
+            seen.add(self.id)
+
+    class Refund(BaseModel):
+        id: int
+        reason: str = Field(serialization_alias="Note")
+
+    class Remark(BaseModel):
+        Note: str
+        stars: int = Field(0, le=0, validation_alias="id")
+
+    envelope = envelope_of(Order | Refund | Remark)
+    payload = json.dumps({"events": [{"id": 1, "tea": "oolong", "Note": ""} | foreign]}).encode()
+    assert [type(event) for event in read(payload, envelope).events] == [Order]
+    with pytest.raises(ValueError, match="repeated id"):
+        read(payload, envelope)
+
+
+def test_an_invalid_value_does_not_become_a_member_that_keeps_less_of_it():
+    class Order(BaseModel):
+        cups: int = Field(ge=0)
+        note: str = Field("", serialization_alias="Note")
+
+    class Remark(BaseModel):
+        text: str = Field(serialization_alias="Note")
+
+    with pytest.raises(ValueError, match="greater than or equal to 0"):
+        read(b'{"events":[{"cups":-1,"Note":"hot"}]}', envelope_of(Order | Remark))
 
 
 def test_an_enum_with_its_own_lookup_may_read_an_object():
