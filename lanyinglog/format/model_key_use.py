@@ -53,6 +53,8 @@ class KeyUse:
     functions_with_unknown_keys: set[int] = field(default_factory=set)
     has_extras: bool = False
     """Whether an unknown key is in an object that does not ignore it."""
+    has_unexpected_scalar: bool = False
+    """Whether a value has another JSON type than its field writes, or is no value of its Enum."""
     has_conflict: bool = False
     """Whether a tag or a shape is wrong, also if a validator may repair that."""
 
@@ -64,6 +66,7 @@ class KeyUse:
         self.functions |= inner.functions
         self.functions_with_unknown_keys |= inner.functions_with_unknown_keys
         self.has_extras |= inner.has_extras
+        self.has_unexpected_scalar |= inner.has_unexpected_scalar
         self.has_conflict |= inner.has_conflict
 
     def keeps_as_much_as(self, other: KeyUse) -> bool:
@@ -92,6 +95,12 @@ class KeyUse:
     def supplies_field_of(self, other: KeyUse) -> bool:
         return any(path[0] in other.missing for move in self.moves for path in move.field.read)
 
+    def fills_moved_field_of(self, other: KeyUse) -> bool:
+        """Whether the moves give a field of ``other`` a value from another key than ``other`` would take it from."""
+        ours = self._sources_by_target()
+        theirs = other._sources_by_target()
+        return any(ours[target] != theirs[target] for target in ours.keys() & theirs.keys())
+
     def removes_misfit_of(self, other: KeyUse) -> bool:
         removed = _places(move.source for move in self.moves if move.removes_source)
         return not removed.isdisjoint(_places(other.misfits))
@@ -104,13 +113,21 @@ class KeyUse:
 
     def reads_all_as_stored(self) -> bool:
         """Whether the value fits this type without the moves, and loses nothing that a field would get by them."""
-        if self.has_conflict or self.missing or self.misfits or self.has_extras:
+        if self.has_conflict or self.missing or self.has_unexpected_scalar:
             return False
         if any(move.removes_source for move in self.moves):
             return False
         if any(is_tag(move.field.schema) for move in self.moves):  # only a moved tag makes the other members refuse
             return False
         return not self.moves_required_field() and not self.changes_values()
+
+    def _sources_by_target(self) -> dict[_Place, str]:
+        sources = {}
+        for move in self.moves:
+            owner, key = move.source
+            for path in move.field.read:
+                sources[id(owner), str(path[0])] = key
+        return sources
 
     def _reads_in_place(self, moves: list[Move]) -> bool:
         """Whether this type reads the source of one of ``moves`` where it is."""

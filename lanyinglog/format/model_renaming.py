@@ -26,6 +26,7 @@ from lanyinglog.format.model_schemas import (
     functions_with_own_keys,
     has_wrong_shape,
     is_tag,
+    is_unexpected_scalar,
     may_repair_input,
     members_of,
     values_of,
@@ -97,6 +98,7 @@ class Renaming:
         if isinstance(value, list):
             return self._array(value, schema)
         if not isinstance(value, dict):
+            self._key_use.has_unexpected_scalar |= is_unexpected_scalar(value, schema)
             return self._scalar(value, kind)
         if kind in OBJECTS:
             return self._object(value, schema)

@@ -61,6 +61,14 @@ def has_wrong_shape(value: object, schema: Schema) -> bool:
     return kind in ("dict", *OBJECTS)
 
 
+def is_unexpected_scalar(value: object, schema: Schema) -> bool:
+    """Whether ``schema`` never writes ``value``, so that pydantic has to convert or to refuse it."""
+    kind = schema["type"]
+    if kind == "enum":
+        return not _has_own_lookup(schema) and value not in values_of(schema["members"])
+    return kind in SCALARS and not isinstance(value, SCALARS[kind])
+
+
 def _has_own_lookup(enum: Schema) -> bool:
     return _module_of(enum["cls"]._missing_) != "enum"
 
@@ -110,7 +118,7 @@ def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
 
 
 def members_call_functions(union: Schema, definitions: dict[str, Schema]) -> bool:
-    """Whether `position_validator` may call a function, at any depth of a member."""
+    """Whether `position_validator` may call a function of a member, at any depth."""
     if isinstance(union["choices"], dict):
         return False
     return any(map(_calls_function, _schemas_in(union, definitions)))

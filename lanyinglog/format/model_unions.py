@@ -4,7 +4,7 @@ Renaming can make pydantic select another member, and released programs rely on 
 stored. That choice, the original member, therefore stands unless it loses a part of the value that another one keeps.
 
 Asking pydantic runs the members' validators once more, which changes the result of one that has state. If the members
-have validators, a value that one of them reads whole therefore stays as it is.
+have validators, it is therefore not asked about a value that one of them reads whole without renaming.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class MemberSelection(NamedTuple):
         if self.asking_calls_functions:
             for member in by_distance:
                 if self._needs_no_renaming(member):
-                    return self._without_renaming(member)
+                    return self._without_asking(member)
         original = self._selected_for(self.stored)
         if original is None:
             return self._first_accepted(by_distance)
@@ -70,6 +70,19 @@ class MemberSelection(NamedTuple):
             return False
         others = [other.key_use for other in self.members if other.is_possible and other is not member]
         return not any(other.knows_more_than(member.key_use) for other in others)
+
+    def _without_asking(self, member: UnionMember) -> UnionMember:
+        """pydantic counts a moved default as a set field, which lets ``member`` win against one that keeps less."""
+        ours = member.key_use
+        for other in self.members:
+            theirs = other.key_use
+            if other is member:
+                continue
+            if ours.supplies_field_of(theirs) or theirs.moves_required_field():  # the moves may make it valid
+                return self._without_renaming(member)
+            if other.is_possible and not ours.keeps_more_than(theirs):
+                return self._without_renaming(member)
+        return member
 
     def _first_accepted(self, by_distance: list[UnionMember]) -> UnionMember:
         """For a value that pydantic refuses as it is stored."""
@@ -141,7 +154,7 @@ def _is_no_rival(other: UnionMember, closest: UnionMember) -> bool:
     """Whether renaming for ``closest`` is safe beside ``other``. This spares the validators a further run."""
     ours = closest.key_use
     theirs = other.key_use
-    if ours.removes_misfit_of(theirs):
+    if ours.removes_misfit_of(theirs) or ours.fills_moved_field_of(theirs):
         return False
     if other.distance >= CONFLICT:
         return True

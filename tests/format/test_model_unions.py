@@ -983,6 +983,67 @@ def test_an_invalid_value_does_not_become_a_member_that_keeps_less_of_it():
         read(b'{"events":[{"cups":-1,"Note":"hot"}]}', envelope_of(Order | Remark))
 
 
+def test_a_moved_default_still_selects_the_member_that_keeps_more():
+    class Comment(BaseModel):
+        comment: str
+
+    class Order(BaseModel):
+        link: pydantic.HttpUrl
+        note: str = Field("", serialization_alias="comment")
+
+    envelope = envelope_of(Comment | Order)
+    value = envelope(events=[Order(link="http://tea.example/"), Comment(comment="")])
+    assert read_back(value, envelope) == value
+
+
+@pytest.mark.parametrize("id_type", [int, Enum("Till", {"FIRST": "T-1"})])
+def test_a_member_that_never_writes_a_value_does_not_keep_it_from_another(id_type):
+    class Sale(BaseModel):
+        id: id_type
+        link: pydantic.HttpUrl | None = None
+
+    class Refund(BaseModel):
+        reference: str = Field("", serialization_alias="id")
+
+    envelope = envelope_of(Sale | Refund)
+    value = envelope(events=[Refund(reference="R-7")])
+    assert read_back(value, envelope) == value
+
+
+@pytest.mark.parametrize("extra", ["ignore", "allow"])
+def test_unknown_keys_cost_no_second_validation(extra):
+    seen = []
+
+    class Customer(BaseModel):
+        name: str
+
+    class Sale(BaseModel, extra=extra):
+        id: Annotated[int, pydantic.AfterValidator(seen.append)]
+        customer: Customer | None = None
+        note: str = ""
+
+    class Refund(BaseModel):
+        sale_id: int = Field(serialization_alias="id")
+        customer: Customer | None = None
+
+    payload = b'{"events":[{"id":1,"till":2,"customer":{"name":"Li","vip":true}}]}'
+    assert [type(event) for event in read(payload, envelope_of(Refund | Sale)).events] == [Sale]
+    assert seen == [1]
+
+
+def test_a_move_does_not_fill_the_field_of_a_member_whose_own_key_does_not_fit():
+    class Remark(BaseModel):
+        note: str = Field(serialization_alias="tags")
+
+    class Order(BaseModel):
+        tags: list[str]
+        note: str = Field("", serialization_alias="Note")
+
+    envelope = envelope_of(Annotated[Remark | Order, Field(union_mode="left_to_right")])
+    value = envelope(events=[Order(tags=["hot"])])
+    assert read_back(value, envelope) == value
+
+
 def test_an_enum_with_its_own_lookup_may_read_an_object():
     class Colour(Enum):
         RED = "r"
