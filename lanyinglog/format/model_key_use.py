@@ -24,6 +24,7 @@ class Move(NamedTuple):
     source: StoredKey
     field: AliasedField
     removes_source: bool
+    has_conflict: bool
     read_instead: object
     """What pydantic would read for the field, from another field's written key, or else `ABSENT`."""
 
@@ -46,6 +47,8 @@ class KeyUse:
     """The keys that belong to no field."""
     missing: set[str | int] = field(default_factory=set)
     """The keys that would supply a required field."""
+    defaulted: set[_Place] = field(default_factory=set)
+    """The absent keys that would supply an optional field."""
     misfits: list[StoredKey] = field(default_factory=list)
     """The keys of optional fields whose values do not fit. Without these keys the value may be valid."""
     functions: set[int] = field(default_factory=set)
@@ -62,6 +65,7 @@ class KeyUse:
         self.moves += inner.moves
         self.unknown += inner.unknown
         self.missing |= inner.missing
+        self.defaulted |= inner.defaulted
         self.misfits += inner.misfits
         self.functions |= inner.functions
         self.functions_with_unknown_keys |= inner.functions_with_unknown_keys
@@ -95,10 +99,15 @@ class KeyUse:
     def supplies_field_of(self, other: KeyUse) -> bool:
         return any(path[0] in other.missing for move in self.moves for path in move.field.read)
 
-    def fills_moved_field_of(self, other: KeyUse) -> bool:
-        """Whether the moves give a field of ``other`` a value from another key than ``other`` would take it from."""
-        ours = self._sources_by_target()
-        theirs = other._sources_by_target()
+    def overrides_default_of(self, other: KeyUse) -> bool:
+        return not other.defaulted.isdisjoint(_sources_by_target(self.moves))
+
+    def replaces_moved_misfit_of(self, other: KeyUse) -> bool:
+        """Whether the moves fill a field of ``other`` from another key than its own, whose value does not fit."""
+        theirs = _sources_by_target(move for move in other.moves if move.has_conflict)
+        if not theirs:
+            return False
+        ours = _sources_by_target(self.moves)
         return any(ours[target] != theirs[target] for target in ours.keys() & theirs.keys())
 
     def removes_misfit_of(self, other: KeyUse) -> bool:
@@ -121,19 +130,20 @@ class KeyUse:
             return False
         return not self.moves_required_field() and not self.changes_values()
 
-    def _sources_by_target(self) -> dict[_Place, str]:
-        sources = {}
-        for move in self.moves:
-            owner, key = move.source
-            for path in move.field.read:
-                sources[id(owner), str(path[0])] = key
-        return sources
-
     def _reads_in_place(self, moves: list[Move]) -> bool:
         """Whether this type reads the source of one of ``moves`` where it is."""
         sources = _places(move.source for move in moves)
         moved_too = _places(move.source for move in self.moves)
         return bool(sources - moved_too - _places_within(self.unknown))
+
+
+def _sources_by_target(moves: Iterable[Move]) -> dict[_Place, str]:
+    sources = {}
+    for move in moves:
+        owner, key = move.source
+        for path in move.field.read:
+            sources[id(owner), str(path[0])] = key
+    return sources
 
 
 def _places(keys: Iterable[StoredKey]) -> set[_Place]:

@@ -221,8 +221,9 @@ class Renaming:
             removes_source = source[0] in read_keys or not ignores_extras
             if removes_source:
                 result.pop(str(source[0]), None)
+            has_conflict = renamed.distance >= CONFLICT
             self._key_use.moves.append(
-                Move(StoredKey(given, str(source[0])), field, removes_source, _read(given, field))
+                Move(StoredKey(given, str(source[0])), field, removes_source, has_conflict, _read(given, field))
             )
             if is_null_for_default:
                 continue
@@ -241,6 +242,7 @@ class Renaming:
 
     def _distance_without_source(self, given: dict[str, Any], field: AliasedField) -> int:
         if not field.is_required:
+            self._key_use.defaulted.update((id(given), str(path[0])) for path in field.read)
             return 1
         reads_key_of_another = _read(given, field) is not ABSENT
         if not field.is_set_by_class and not reads_key_of_another:

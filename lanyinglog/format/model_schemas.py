@@ -13,6 +13,7 @@ OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
 INNER_SCHEMAS = ("schema", "json_schema", "lax_schema", "arguments_schema")
 NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
 """The keys of a schema whose values describe no part of the type."""
+_ARRAYS = ("deque", "frozenset", "list", "set", "tuple")
 _NUMBERS = ("complex", "fraction")
 _TIMES = ("date", "datetime", "time", "timedelta")
 _WITHOUT_PARTS = (*SCALARS, *_NUMBERS, *_TIMES, "bytes", "multi-host-url", "none", "url", "uuid")
@@ -57,16 +58,22 @@ def has_wrong_shape(value: object, schema: Schema) -> bool:
     if kind == "enum":
         return not _has_own_lookup(schema) and value not in values_of(schema["members"])
     if isinstance(value, dict):
-        return kind in ("decimal", "deque", "frozenset", "list", "set", "tuple")
+        return kind in ("decimal", *_ARRAYS)
     return kind in ("dict", *OBJECTS)
 
 
 def is_unexpected_scalar(value: object, schema: Schema) -> bool:
     """Whether ``schema`` never writes ``value``, so that pydantic has to convert or to refuse it."""
-    kind = schema["type"]
+    kind: str = schema["type"]
     if kind == "enum":
         return not _has_own_lookup(schema) and value not in values_of(schema["members"])
-    return kind in SCALARS and not isinstance(value, SCALARS[kind])
+    if value is None:
+        return kind != "none"
+    if isinstance(value, bool):
+        return kind != "bool"
+    if kind in SCALARS:
+        return not isinstance(value, SCALARS[kind])
+    return kind in ("dict", *_ARRAYS)
 
 
 def _has_own_lookup(enum: Schema) -> bool:

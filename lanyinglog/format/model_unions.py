@@ -73,15 +73,9 @@ class MemberSelection(NamedTuple):
 
     def _without_asking(self, member: UnionMember) -> UnionMember:
         """pydantic counts a moved default as a set field, which lets ``member`` win against one that keeps less."""
-        ours = member.key_use
-        for other in self.members:
-            theirs = other.key_use
-            if other is member:
-                continue
-            if ours.supplies_field_of(theirs) or theirs.moves_required_field():  # the moves may make it valid
-                return self._without_renaming(member)
-            if other.is_possible and not ours.keeps_more_than(theirs):
-                return self._without_renaming(member)
+        others = [other for other in self.members if other is not member]
+        if any(_may_be_affected(other, member) for other in others):
+            return self._without_renaming(member)
         return member
 
     def _first_accepted(self, by_distance: list[UnionMember]) -> UnionMember:
@@ -150,11 +144,22 @@ class MemberSelection(NamedTuple):
         return UnionMember(self.stored, member.distance, replace(member.key_use, moves=[]))
 
 
+def _may_be_affected(other: UnionMember, member: UnionMember) -> bool:
+    """Whether renaming for ``member`` may make ``other`` valid, or replace it although it reads the whole value."""
+    ours = member.key_use
+    theirs = other.key_use
+    if other.distance >= CONFLICT:
+        return ours.replaces_moved_misfit_of(theirs)
+    if ours.supplies_field_of(theirs) or ours.overrides_default_of(theirs) or theirs.moves_required_field():
+        return True
+    return other.is_possible and not ours.keeps_more_than(theirs)
+
+
 def _is_no_rival(other: UnionMember, closest: UnionMember) -> bool:
     """Whether renaming for ``closest`` is safe beside ``other``. This spares the validators a further run."""
     ours = closest.key_use
     theirs = other.key_use
-    if ours.removes_misfit_of(theirs) or ours.fills_moved_field_of(theirs):
+    if ours.removes_misfit_of(theirs) or ours.replaces_moved_misfit_of(theirs):
         return False
     if other.distance >= CONFLICT:
         return True
@@ -162,7 +167,7 @@ def _is_no_rival(other: UnionMember, closest: UnionMember) -> bool:
         return False
     if not other.is_possible:
         return True
-    if ours.moves_key_of(theirs):
+    if ours.moves_key_of(theirs) or ours.overrides_default_of(theirs):
         return False
     if ours.functions != theirs.functions:  # a validator of only one member may read or repair anything
         return False

@@ -984,6 +984,10 @@ def test_an_invalid_value_does_not_become_a_member_that_keeps_less_of_it():
 
 
 def test_a_moved_default_still_selects_the_member_that_keeps_more():
+    class Review(BaseModel):
+        link: Literal["review"]
+        text: str = Field(serialization_alias="comment")
+
     class Comment(BaseModel):
         comment: str
 
@@ -991,12 +995,12 @@ def test_a_moved_default_still_selects_the_member_that_keeps_more():
         link: pydantic.HttpUrl
         note: str = Field("", serialization_alias="comment")
 
-    envelope = envelope_of(Comment | Order)
+    envelope = envelope_of(Comment | Order | Review)
     value = envelope(events=[Order(link="http://tea.example/"), Comment(comment="")])
     assert read_back(value, envelope) == value
 
 
-@pytest.mark.parametrize("id_type", [int, Enum("Till", {"FIRST": "T-1"})])
+@pytest.mark.parametrize("id_type", [int, list[str], dict[str, str], Enum("Till", {"FIRST": "T-1"})])
 def test_a_member_that_never_writes_a_value_does_not_keep_it_from_another(id_type):
     class Sale(BaseModel):
         id: id_type
@@ -1042,6 +1046,36 @@ def test_a_move_does_not_fill_the_field_of_a_member_whose_own_key_does_not_fit()
     envelope = envelope_of(Annotated[Remark | Order, Field(union_mode="left_to_right")])
     value = envelope(events=[Order(tags=["hot"])])
     assert read_back(value, envelope) == value
+
+
+def test_a_moved_default_does_not_fill_the_optional_field_of_another_member():
+    Status = Enum("Status", {"NEW": "new"})
+
+    class Order(BaseModel):
+        order_status: Status = Field(Status.NEW, serialization_alias="orderStatus")
+
+    class Note(BaseModel):
+        order_status: str = ""
+
+    envelope = envelope_of(Order | Note)
+    value = envelope(events=[Order()])
+    assert read_back(value, envelope) == value
+
+
+def test_a_member_with_another_tag_costs_no_second_validation():
+    seen = []
+
+    class Order(BaseModel):
+        kind: Literal["order"] = Field("order", serialization_alias="type")
+        id: Annotated[int, pydantic.AfterValidator(seen.append)]
+        note: str = Field("", serialization_alias="Note")
+
+    class Remark(BaseModel):
+        kind: Literal["remark"] = Field("remark", serialization_alias="type")
+        note: str = Field(serialization_alias="id")
+
+    read(b'{"events":[{"type":"order","id":1,"Note":""}]}', envelope_of(Order | Remark))
+    assert seen == [1]
 
 
 def test_an_enum_with_its_own_lookup_may_read_an_object():
