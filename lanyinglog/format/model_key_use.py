@@ -99,8 +99,17 @@ class KeyUse:
     def supplies_field_of(self, other: KeyUse) -> bool:
         return any(path[0] in other.missing for move in self.moves for path in move.field.read)
 
-    def overrides_default_of(self, other: KeyUse) -> bool:
-        return not other.defaulted.isdisjoint(_sources_by_target(self.moves))
+    def ties_by_filling_defaults_of(self, other: KeyUse) -> bool:
+        """Whether the moves also set optional fields of ``other``, which then has as many set fields as this type."""
+        filling = []
+        for move in self.moves:
+            if is_tag(move.field.schema):  # it names this type
+                continue
+            if not other.defaulted.isdisjoint(_sources_by_target([move])):
+                filling.append(move.source)
+        if not filling:
+            return False
+        return _places(other.unknown) <= _places(filling) | _places_within(self.unknown)
 
     def replaces_moved_misfit_of(self, other: KeyUse) -> bool:
         """Whether the moves fill a field of ``other`` from another key than its own, whose value does not fit."""

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
+from uuid import uuid4
 
 Schema = dict[str, Any]
 SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
@@ -17,6 +20,8 @@ _ARRAYS = ("deque", "frozenset", "list", "set", "tuple")
 _NUMBERS = ("complex", "fraction")
 _TIMES = ("date", "datetime", "time", "timedelta")
 _WITHOUT_PARTS = (*SCALARS, *_NUMBERS, *_TIMES, "bytes", "multi-host-url", "none", "url", "uuid")
+_WRITTEN_AS_TEXT = (*_TIMES, "bytes", "decimal", "multi-host-url", "url", "uuid")
+_STATELESS_FACTORIES = (dict, list, set, uuid4, datetime.now, time.time)
 _VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 
 
@@ -73,6 +78,8 @@ def is_unexpected_scalar(value: object, schema: Schema) -> bool:
         return kind != "bool"
     if kind in SCALARS:
         return not isinstance(value, SCALARS[kind])
+    if kind in _WRITTEN_AS_TEXT:
+        return not isinstance(value, str)
     return kind in ("dict", *_ARRAYS)
 
 
@@ -160,7 +167,7 @@ def _calls_function(schema: Schema) -> bool:
     if schema["type"] in _VALIDATORS or callable(schema.get("discriminator")):
         return True
     if "default_factory" in schema:
-        return schema["default_factory"] not in (dict, list, set)
+        return schema["default_factory"] not in _STATELESS_FACTORIES
     return bool(schema.get("custom_init") or schema.get("post_init"))
 
 

@@ -150,7 +150,9 @@ def _may_be_affected(other: UnionMember, member: UnionMember) -> bool:
     theirs = other.key_use
     if other.distance >= CONFLICT:
         return ours.replaces_moved_misfit_of(theirs)
-    if ours.supplies_field_of(theirs) or ours.overrides_default_of(theirs) or theirs.moves_required_field():
+    if ours.supplies_field_of(theirs) or theirs.moves_required_field():
+        return True
+    if ours.ties_by_filling_defaults_of(theirs):
         return True
     return other.is_possible and not ours.keeps_more_than(theirs)
 
@@ -167,7 +169,7 @@ def _is_no_rival(other: UnionMember, closest: UnionMember) -> bool:
         return False
     if not other.is_possible:
         return True
-    if ours.moves_key_of(theirs) or ours.overrides_default_of(theirs):
+    if ours.moves_key_of(theirs) or ours.ties_by_filling_defaults_of(theirs):
         return False
     if ours.functions != theirs.functions:  # a validator of only one member may read or repair anything
         return False

@@ -6,6 +6,7 @@ import tracemalloc
 from collections import deque
 from enum import Enum
 from typing import Annotated, Any, Literal
+from uuid import UUID, uuid4
 
 import pydantic
 import pytest
@@ -1000,17 +1001,20 @@ def test_a_moved_default_still_selects_the_member_that_keeps_more():
     assert read_back(value, envelope) == value
 
 
-@pytest.mark.parametrize("id_type", [int, list[str], dict[str, str], Enum("Till", {"FIRST": "T-1"})])
-def test_a_member_that_never_writes_a_value_does_not_keep_it_from_another(id_type):
+@pytest.mark.parametrize(
+    ("id_type", "stored"),
+    [(int, "R-7"), (list[str], "R-7"), (dict[str, str], "R-7"), (Enum("Till", {"FIRST": "T-1"}), "R-7"), (UUID, 7)],
+)
+def test_a_member_that_never_writes_a_value_does_not_keep_it_from_another(id_type, stored):
     class Sale(BaseModel):
         id: id_type
         link: pydantic.HttpUrl | None = None
 
     class Refund(BaseModel):
-        reference: str = Field("", serialization_alias="id")
+        reference: str | int = Field("", serialization_alias="id")
 
     envelope = envelope_of(Sale | Refund)
-    value = envelope(events=[Refund(reference="R-7")])
+    value = envelope(events=[Refund(reference=stored)])
     assert read_back(value, envelope) == value
 
 
@@ -1076,6 +1080,43 @@ def test_a_member_with_another_tag_costs_no_second_validation():
 
     read(b'{"events":[{"type":"order","id":1,"Note":""}]}', envelope_of(Order | Remark))
     assert seen == [1]
+
+
+@pytest.mark.parametrize("shared", ["tag", "field"])
+def test_a_member_that_keeps_less_costs_no_second_validation_for_a_shared_name(shared):
+    seen = []
+
+    class Order(BaseModel):
+        id: Annotated[int, pydantic.AfterValidator(seen.append)]
+        kind: Literal["order"] = Field("order", serialization_alias="type")
+        cups: int = Field(1, serialization_alias="Cups")
+
+    class Ping(BaseModel):
+        id: int
+        kind: Literal["ping"] = "ping"
+
+    class Count(BaseModel):
+        cups: int = 0
+
+    other = {"tag": Ping, "field": Count}[shared]
+    (event,) = read(b'{"events":[{"id":1,"type":"order","Cups":2}]}', envelope_of(Order | other)).events
+    assert (type(event), event.cups, seen) == (Order, 2, [1])
+
+
+def test_a_random_id_is_no_reason_to_select_a_base_class():
+    class Ping(BaseModel):
+        id: UUID = Field(default_factory=uuid4)
+
+    class Login(Ping):
+        user_name: str = Field(serialization_alias="userName")
+
+    class Visit(Ping):
+        user_name: str = Field("", serialization_alias="userName")
+        page_count: int = Field(0, serialization_alias="pageCount")
+
+    envelope = envelope_of(Ping | Login | Visit)
+    value = envelope(events=[Visit()])
+    assert read_back(value, envelope) == value
 
 
 def test_an_enum_with_its_own_lookup_may_read_an_object():
