@@ -11,14 +11,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_schemas import (
-    NO_SCHEMAS,
-    OBJECTS,
-    Schema,
-    may_write_null,
-    members_call_functions,
-    position_validator,
-)
+from lanyinglog.format.model_choice import position_validator
+from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_write_null
 from lanyinglog.format.models import MASK, to_builtins
 
 KeyPath = tuple[str | int, ...]
@@ -49,7 +43,6 @@ class AliasMap:
         """By the id of an object's schema."""
         self.ignoring_extras: set[int] = set()
         self._position_validators: dict[int, Any] = {}
-        self._calls_functions: dict[int, bool] = {}
         self._writes_null: dict[int, bool] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
@@ -79,12 +72,6 @@ class AliasMap:
                 self._position_validators[id(union)] = position_validator(union, self.definitions)
             return int(self._position_validators[id(union)].validate_json(json.dumps(value)))
         return None
-
-    def selecting_calls_functions(self, union: Schema) -> bool:
-        """Whether `selected_position` may run a validator or other code of the application."""
-        if id(union) not in self._calls_functions:
-            self._calls_functions[id(union)] = members_call_functions(union, self.definitions)
-        return self._calls_functions[id(union)]
 
     def _collect(self, part: object, config: Schema) -> None:
         if isinstance(part, list | tuple):
@@ -164,7 +151,10 @@ def _may_change_default(schema: Schema) -> bool:
     """Whether a field has a default that a validator could convert, or that its type may refuse."""
     if schema["type"] != "default":
         return False
-    if "'function-" in repr(schema["schema"]):
+    words = repr(schema["schema"])
+    if "'function-" in words or "'post_init'" in words:
+        return True
+    if "'choices'" in words and "'fields'" in words:  # the default may come back as another member of its union
         return True
     return schema.get("default", ABSENT) is None and schema["schema"]["type"] != "nullable"
 

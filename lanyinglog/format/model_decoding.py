@@ -7,6 +7,7 @@ the unions that it can't tell apart. pydantic is never imported: a program that 
 from __future__ import annotations
 
 import json
+import logging
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -62,7 +63,7 @@ def _cached_decoder(kind: Any, spelling: str) -> Decode:
 def _new_decoder(kind: Any) -> Decode:
     if is_pydantic(kind):
         validate = kind.__pydantic_validator__.validate_json  # first, because it completes a deferred model
-        return partial(_decode_pydantic, validate, AliasMap(kind.__pydantic_core_schema__))
+        return partial(_decode_pydantic, kind.__name__, validate, AliasMap(kind.__pydantic_core_schema__))
     try:
         return _delegating_decoder(kind)
     except TypeError as unsupported:  # such as a dataclass with a union of models in a field
@@ -77,7 +78,7 @@ def _new_decoder(kind: Any) -> Decode:
 
 def _adapter_decoder(kind: Any) -> Decode:
     adapter = sys.modules["pydantic"].TypeAdapter(kind)
-    return partial(_decode_pydantic, adapter.validate_json, AliasMap(adapter.core_schema))
+    return partial(_decode_pydantic, repr(kind), adapter.validate_json, AliasMap(adapter.core_schema))
 
 
 def _msgspec_decoder(kind: Any) -> Decode:
@@ -186,14 +187,37 @@ def _decode_part(kind: Any, parsed: object) -> Any:
     return _decoder_of(kind)(msgspec.json.encode(parsed))  # a strict model takes a date as text only from JSON
 
 
-def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
-    renamed = rename(aliases, payload)
+def _decode_pydantic(name: str, validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
+    cautious = rename(aliases, payload)
+    if not cautious.is_undecided:
+        return _validate_renamed(validate, aliases, payload, cautious.payload)
+    try:
+        value = _validate_renamed(validate, aliases, payload, cautious.payload)
+    except Exception:  # a validator may refuse the default of a field that is not renamed, with an error of its own
+        renamed = rename(aliases, payload, is_refused=True).payload
+        if renamed == cautious.payload:
+            raise
+        return _validate_renamed(validate, aliases, payload, renamed)
+    _warn_of_undecided_union(name)
+    return value
+
+
+@lru_cache(maxsize=TYPES_MAX)
+def _warn_of_undecided_union(name: str) -> None:
+    logging.getLogger("lanyinglog").warning(
+        "a field in %s may get its default in place of the stored value, because a validator hides which member of a"
+        " union is meant: give the field an alias that is both written and read, or give the union a discriminator",
+        name,
+    )
+
+
+def _validate_renamed(validate: Decode, aliases: AliasMap, payload: bytes, renamed: bytes) -> Any:
     if renamed is payload:
         return validate(payload)
     try:
         return validate(renamed)
     except (ValueError, LookupError, TypeError, AttributeError):
-        without_names = rename(aliases, payload, takes_names=False)
+        without_names = rename(aliases, payload, takes_names=False).payload
         if without_names != renamed:  # a key of a foreign document may equal a field's name by chance
             return validate(without_names)
         with suppress(ValueError, LookupError, TypeError):  # the model's own validator may expect the written keys

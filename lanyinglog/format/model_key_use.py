@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_aliases import ABSENT, AliasedField, is_default
-from lanyinglog.format.model_schemas import is_tag
 
 _Place = tuple[int, str]
 """The id of a JSON object, and one of its keys."""
@@ -56,10 +55,11 @@ class KeyUse:
     functions_with_unknown_keys: set[int] = field(default_factory=set)
     has_extras: bool = False
     """Whether an unknown key is in an object that does not ignore it."""
-    has_unexpected_scalar: bool = False
-    """Whether a value has another JSON type than its field writes, or is no value of its Enum."""
     has_conflict: bool = False
     """Whether a tag or a shape is wrong, also if a validator may repair that."""
+    has_wrong_tag: bool = False
+    is_undecided: bool = False
+    """Whether a union is left as it is stored, because a validator of another member may read it."""
 
     def add(self, inner: KeyUse) -> None:
         self.moves += inner.moves
@@ -70,8 +70,9 @@ class KeyUse:
         self.functions |= inner.functions
         self.functions_with_unknown_keys |= inner.functions_with_unknown_keys
         self.has_extras |= inner.has_extras
-        self.has_unexpected_scalar |= inner.has_unexpected_scalar
         self.has_conflict |= inner.has_conflict
+        self.has_wrong_tag |= inner.has_wrong_tag
+        self.is_undecided |= inner.is_undecided
 
     def keeps_as_much_as(self, other: KeyUse) -> bool:
         """False also if ``other`` fits, and has a function of its own, which may read a key that would be moved."""
@@ -101,12 +102,7 @@ class KeyUse:
 
     def ties_by_filling_defaults_of(self, other: KeyUse) -> bool:
         """Whether the moves also set optional fields of ``other``, which then has as many set fields as this type."""
-        filling = []
-        for move in self.moves:
-            if is_tag(move.field.schema):  # it names this type
-                continue
-            if not other.defaulted.isdisjoint(_sources_by_target([move])):
-                filling.append(move.source)
+        filling = [move.source for move in self.moves if not other.defaulted.isdisjoint(_sources_by_target([move]))]
         if not filling:
             return False
         return _places(other.unknown) <= _places(filling) | _places_within(self.unknown)
@@ -123,21 +119,14 @@ class KeyUse:
         removed = _places(move.source for move in self.moves if move.removes_source)
         return not removed.isdisjoint(_places(other.misfits))
 
+    def removes_keys(self) -> bool:
+        return any(move.removes_source for move in self.moves)
+
     def moves_required_field(self) -> bool:
         return any(move.is_required() for move in self.moves)
 
     def changes_values(self) -> bool:
         return any(move.changes_value() for move in self.moves)
-
-    def reads_all_as_stored(self) -> bool:
-        """Whether the value fits this type without the moves, and loses nothing that a field would get by them."""
-        if self.has_conflict or self.missing or self.has_unexpected_scalar:
-            return False
-        if any(move.removes_source for move in self.moves):
-            return False
-        if any(is_tag(move.field.schema) for move in self.moves):  # only a moved tag makes the other members refuse
-            return False
-        return not self.moves_required_field() and not self.changes_values()
 
     def _reads_in_place(self, moves: list[Move]) -> bool:
         """Whether this type reads the source of one of ``moves`` where it is."""

@@ -26,7 +26,6 @@ from lanyinglog.format.model_schemas import (
     functions_with_own_keys,
     has_wrong_shape,
     is_tag,
-    is_unexpected_scalar,
     may_repair_input,
     members_of,
     values_of,
@@ -47,18 +46,26 @@ class Renamed(NamedTuple):
     distance: int
 
 
-def rename(aliases: AliasMap, payload: bytes, *, takes_names: bool = True) -> bytes:
-    """Returns ``payload`` itself if no field has to move. Raises `ValueError` if it is not JSON."""
+class RenamedPayload(NamedTuple):
+    payload: bytes
+    """The given object itself, if no field has to move."""
+    is_undecided: bool = False
+    """Whether a union is left as it is stored, because a validator of another member may read it."""
+
+
+def rename(aliases: AliasMap, payload: bytes, *, takes_names: bool = True, is_refused: bool = False) -> RenamedPayload:
+    """Raises `ValueError` if ``payload`` is not JSON."""
     if not aliases.may_have_unread_keys(payload):
-        return payload
+        return RenamedPayload(payload)
+    renaming = Renaming(aliases, takes_names, is_refused)
     try:
         document = json.loads(payload)
-        renamed = Renaming(aliases, takes_names).walk(document, aliases.schema).value
+        renamed = renaming.walk(document, aliases.schema).value
     except RecursionError:  # pydantic reads deeper documents than the walk, and released programs rely on that
-        return payload
-    if renamed == document:
-        return payload
-    return json.dumps(renamed).encode()
+        return RenamedPayload(payload)
+    if renamed != document:
+        payload = json.dumps(renamed).encode()
+    return RenamedPayload(payload, renaming.is_undecided)
 
 
 class Renaming:
@@ -67,13 +74,18 @@ class Renaming:
     opaque: tuple[str, ...] = ("any", "function-plain")
     """The types of schema at which the walk stops."""
 
-    def __init__(self, aliases: AliasMap, takes_names: bool) -> None:
+    def __init__(self, aliases: AliasMap, takes_names: bool, is_refused: bool = False) -> None:
         self.aliases = aliases
         self._takes_names = takes_names
+        self._is_refused = is_refused
         # One entry for each value and union that meet. Without them, a recursive union takes exponential time.
         self._unions: dict[tuple[int, int, bool], UnionMember] = {}
         self._key_use = KeyUse()
         self._is_inside_validator = False
+
+    @property
+    def is_undecided(self) -> bool:
+        return self._key_use.is_undecided
 
     def walk(self, value: Any, schema: Schema) -> Renamed:
         kind = schema["type"]
@@ -98,7 +110,6 @@ class Renaming:
         if isinstance(value, list):
             return self._array(value, schema)
         if not isinstance(value, dict):
-            self._key_use.has_unexpected_scalar |= is_unexpected_scalar(value, schema)
             return self._scalar(value, kind)
         if kind in OBJECTS:
             return self._object(value, schema)
@@ -140,7 +151,7 @@ class Renaming:
             document = json.loads(text)
         except ValueError:
             return _unchanged(text, fits=False)
-        embedded = Renaming(self.aliases, self._takes_names)
+        embedded = Renaming(self.aliases, self._takes_names, self._is_refused)
         renamed = embedded.walk(document, schema)
         self._key_use.add(embedded._key_use)
         if renamed.value == document:
@@ -158,8 +169,7 @@ class Renaming:
 
     def _select(self, value: Any, union: Schema, members: list[UnionMember]) -> UnionMember:
         ask_pydantic = partial(self.aliases.selected_position, union)
-        calls_functions = self.aliases.selecting_calls_functions(union)
-        return MemberSelection(value, members, ask_pydantic, calls_functions, self._is_inside_validator).select()
+        return MemberSelection(value, members, ask_pydantic, self._is_inside_validator, self._is_refused).select()
 
     def _member(self, value: Any, schema: Schema) -> UnionMember:
         outside = self._key_use
@@ -201,12 +211,14 @@ class Renaming:
             if source is None:
                 distance += self._distance_without_source(given, field)
                 continue
-            renamed = self.walk(value_at(given, source), field.schema)
+            stored = value_at(given, source)
+            renamed = self.walk(stored, field.schema)
             is_null_for_default = source not in field.read and self.aliases.means_absent(renamed.value, field)
             if is_null_for_default:
                 distance += _NULL_FOR_DEFAULT  # another member of a union may allow None
             elif renamed.distance and is_tag(field.schema):
                 self._key_use.has_conflict = True
+                self._key_use.has_wrong_tag = True
                 distance += CONFLICT
             else:
                 distance += renamed.distance
@@ -232,7 +244,7 @@ class Renaming:
             if field.validation_changes_default and _is_masked(renamed.value):  # a mask must not become a secret
                 continue
             if field.validation_changes_default or leads_into_another_field:
-                if is_default(renamed.value, field.schema):  # pydantic does not validate a default
+                if is_default(stored, field.schema):  # pydantic does not validate a default
                     continue
             moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):
@@ -261,8 +273,7 @@ class Renaming:
             for path in field.read:
                 if value_at(given, path) is not ABSENT:
                     sources.setdefault(field.name, path)
-        written = {(field.written,) for field in fields}
-        if written.issuperset(sources.values()):  # no key shows that the object is in the form that pydantic reads
+        if _is_in_written_form(given, fields, set(sources.values())):
             sources = {field.name: (field.written,) for field in fields if field.written in given}
         candidates = [(field.name, field.written) for field in fields]
         if self._takes_names and is_dataclass:  # msgspec writes a dataclass by its names
@@ -298,6 +309,12 @@ class Renaming:
             return True
         trial = self._member(given[field.name], field.schema)  # `_object` walks it again, and then records its keys
         return trial.distance >= MISMATCH
+
+
+def _is_in_written_form(given: dict[str, Any], fields: list[AliasedField], read: set[KeyPath]) -> bool:
+    """Whether a key shows that pydantic has written the object, and none shows the form that pydantic reads."""
+    written: set[KeyPath] = {(field.written,) for field in fields if field.written in given}
+    return read < written
 
 
 def _read(given: dict[str, Any], field: AliasedField) -> object:

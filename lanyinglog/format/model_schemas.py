@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime
 from typing import Any
-from uuid import uuid4
 
 Schema = dict[str, Any]
 SCALARS: dict[str, tuple[type, ...]] = {"bool": (bool,), "float": (int, float), "int": (int,), "str": (str,)}
@@ -20,9 +17,7 @@ _ARRAYS = ("deque", "frozenset", "list", "set", "tuple")
 _NUMBERS = ("complex", "fraction")
 _TIMES = ("date", "datetime", "time", "timedelta")
 _WITHOUT_PARTS = (*SCALARS, *_NUMBERS, *_TIMES, "bytes", "multi-host-url", "none", "url", "uuid")
-_WRITTEN_AS_TEXT = (*_TIMES, "bytes", "decimal", "multi-host-url", "url", "uuid")
-_STATELESS_FACTORIES = (dict, list, set, uuid4, datetime.now, time.time)
-_VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
+VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 
 
 def values_of(constants: list[object]) -> list[object]:
@@ -61,42 +56,26 @@ def has_wrong_shape(value: object, schema: Schema) -> bool:
     if kind == "literal":
         return value not in values_of(schema["expected"])
     if kind == "enum":
-        return not _has_own_lookup(schema) and value not in values_of(schema["members"])
+        return not has_own_lookup(schema) and value not in values_of(schema["members"])
     if isinstance(value, dict):
         return kind in ("decimal", *_ARRAYS)
     return kind in ("dict", *OBJECTS)
 
 
-def is_unexpected_scalar(value: object, schema: Schema) -> bool:
-    """Whether ``schema`` never writes ``value``, so that pydantic has to convert or to refuse it."""
-    kind: str = schema["type"]
-    if kind == "enum":
-        return not _has_own_lookup(schema) and value not in values_of(schema["members"])
-    if value is None:
-        return kind != "none"
-    if isinstance(value, bool):
-        return kind != "bool"
-    if kind in SCALARS:
-        return not isinstance(value, SCALARS[kind])
-    if kind in _WRITTEN_AS_TEXT:
-        return not isinstance(value, str)
-    return kind in ("dict", *_ARRAYS)
-
-
-def _has_own_lookup(enum: Schema) -> bool:
-    return _module_of(enum["cls"]._missing_) != "enum"
+def has_own_lookup(enum: Schema) -> bool:
+    return module_of(enum["cls"]._missing_) != "enum"
 
 
 def may_repair_input(schema: Schema) -> bool:
     """Whether pydantic may accept a value that the inner schema refuses."""
     if schema["type"] in ("function-before", "function-wrap"):
-        return _module_of(schema["function"]["function"]) != "pydantic.networks"  # that one only wraps a parsed URL
+        return module_of(schema["function"]["function"]) != "pydantic.networks"  # that one only wraps a parsed URL
     if schema.get("custom_init"):
         return True
     return schema.get("on_error") in ("omit", "default")
 
 
-def _module_of(function: object) -> str | None:
+def module_of(function: object) -> str | None:
     return getattr(function, "__module__", None)
 
 
@@ -120,62 +99,7 @@ def computed_keys(schema: Schema) -> set[str]:
     return keys
 
 
-def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
-    """A validator that selects as ``union`` does, and returns the member's position among `members_of`."""
-    if isinstance(union["choices"], dict):  # a discriminator selects without the members and their validators
-        choices: Any = {tag: _giving(position, {"type": "any"}) for position, tag in enumerate(union["choices"])}
-    else:
-        choices = [_giving(position, member) for position, member in enumerate(members_of(union))]
-    copy = union | {"choices": choices}
-    copy.pop("ref", None)  # a recursive member must still refer to the real union
-    return _validator_of(copy, definitions)
-
-
-def members_call_functions(union: Schema, definitions: dict[str, Schema]) -> bool:
-    """Whether `position_validator` may call a function of a member, at any depth."""
-    if isinstance(union["choices"], dict):
-        return False
-    return any(map(_calls_function, _schemas_in(union, definitions)))
-
-
-def _schemas_in(schema: Schema, definitions: dict[str, Schema]) -> Iterator[Schema]:
-    """Without recursion, because a chain of references can be longer than Python's limit."""
-    visited = set()
-    pending: list[object] = [schema]
-    while pending:
-        part = pending.pop()
-        if id(part) in visited:
-            continue
-        visited.add(id(part))
-        if isinstance(part, list | tuple):
-            pending.extend(part)
-        elif not isinstance(part, dict):
-            continue
-        elif not isinstance(part.get("type"), str):  # fields by their names
-            pending.extend(part.values())
-        elif part["type"] == "definition-ref":
-            pending.append(definitions[part["schema_ref"]])
-        else:
-            yield part
-            pending.extend(child for key, child in part.items() if key not in NO_SCHEMAS)
-
-
-def _calls_function(schema: Schema) -> bool:
-    """pydantic's own functions count too, because some of them wrap the application's."""
-    if schema["type"] == "enum":
-        return _has_own_lookup(schema)
-    if schema["type"] in _VALIDATORS or callable(schema.get("discriminator")):
-        return True
-    if "default_factory" in schema:
-        return schema["default_factory"] not in _STATELESS_FACTORIES
-    return bool(schema.get("custom_init") or schema.get("post_init"))
-
-
-def _giving(result: int, schema: Schema) -> Any:
-    return sys.modules["pydantic_core"].core_schema.no_info_after_validator_function(lambda _: result, schema)
-
-
-def _validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
+def validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
     return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions))
 
 
@@ -190,7 +114,7 @@ def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
         return True
     core = sys.modules["pydantic_core"]
     with suppress(Exception):  # a validator that does not expect null may fail in any way
-        value = _validator_of(schema, definitions).validate_json("null")
+        value = validator_of(schema, definitions).validate_json("null")
         # pydantic calls a `field_serializer` only for a field of an object.
         owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
         serializer = core.SchemaSerializer(_with_definitions(owner, definitions))
@@ -232,7 +156,7 @@ def has_validator(part: object) -> bool:
         return any(map(has_validator, part.values()))
     if kind == "model":  # only pydantic reads it
         return False
-    if kind in _VALIDATORS:
+    if kind in VALIDATORS:
         return True
     if kind == "json-or-python":  # pydantic has validators of its own for Python objects, as in a `Sequence`
         return has_validator(part["json_schema"])

@@ -3,8 +3,8 @@
 Renaming can make pydantic select another member, and released programs rely on its choice for the value as it is
 stored. That choice, the original member, therefore stands unless it loses a part of the value that another one keeps.
 
-Asking pydantic runs the members' validators once more, which changes the result of one that has state. If the members
-have validators, it is therefore not asked about a value that one of them reads whole without renaming.
+pydantic is asked without the members' validators, so its answer does not show what a validator reads from keys that
+belong to no field. A value is therefore not renamed if that could take it from a member with such a validator.
 """
 
 from __future__ import annotations
@@ -43,10 +43,11 @@ class MemberSelection(NamedTuple):
     members: list[UnionMember]
     ask_pydantic: Callable[[Any], int | None]
     """Gives the position of the member that pydantic selects for a value."""
-    asking_calls_functions: bool
-    """Whether `ask_pydantic` may run the application's code, such as a validator that refuses a repeated id."""
     is_inside_validator: bool
     """Whether a validator may change the value before the union gets it, which pydantic's answer does not show."""
+
+    is_refused: bool
+    """Whether pydantic has refused the payload, so that no member can lose it."""
 
     def select(self) -> UnionMember:
         by_distance = sorted(self.members, key=lambda member: (member.distance, member.value != self.stored))
@@ -55,28 +56,31 @@ class MemberSelection(NamedTuple):
             return closest
         if all(_is_no_rival(other, closest) for other in others):
             return closest
-        if self.asking_calls_functions:
-            for member in by_distance:
-                if self._needs_no_renaming(member):
-                    return self._without_asking(member)
+        selected = self._by_asking(by_distance)
+        if selected.value == self.stored or self.is_refused:
+            return selected
+        if self._depends_on_validator(selected):
+            undecided = self._without_renaming(selected)
+            undecided.key_use.is_undecided = True
+            return undecided
+        return selected
+
+    def _depends_on_validator(self, selected: UnionMember) -> bool:
+        """Whether renaming for ``selected`` may take the value from a member whose validator reads it as stored."""
+        others = [other for other in self.members if other is not selected]
+        if any(_validator_may_read(other, selected) for other in others):
+            return True
+        if not selected.key_use.functions:
+            return False
+        if not self._is_selected(selected):
+            return True
+        return any(_may_replace(other, selected) for other in others)
+
+    def _by_asking(self, by_distance: list[UnionMember]) -> UnionMember:
         original = self._selected_for(self.stored)
         if original is None:
             return self._first_accepted(by_distance)
         return self._original_or_better(original, by_distance)
-
-    def _needs_no_renaming(self, member: UnionMember) -> bool:
-        """Whether ``member`` gets from the stored value all that any member would get from a renamed one."""
-        if not member.is_possible or not member.key_use.reads_all_as_stored():
-            return False
-        others = [other.key_use for other in self.members if other.is_possible and other is not member]
-        return not any(other.knows_more_than(member.key_use) for other in others)
-
-    def _without_asking(self, member: UnionMember) -> UnionMember:
-        """pydantic counts a moved default as a set field, which lets ``member`` win against one that keeps less."""
-        others = [other for other in self.members if other is not member]
-        if any(_may_be_affected(other, member) for other in others):
-            return self._without_renaming(member)
-        return member
 
     def _first_accepted(self, by_distance: list[UnionMember]) -> UnionMember:
         """For a value that pydantic refuses as it is stored."""
@@ -99,6 +103,8 @@ class MemberSelection(NamedTuple):
                 return self._as_confirmed(member)
             if self._may_be_completed(member):
                 return self._as_unconfirmed(member)
+            if member.value == self.stored:  # it may be pydantic's choice, if a validator refuses the original
+                return member
         if original.value == self.stored or self._is_selected(original):
             return self._as_confirmed(original)
         # pydantic selects the original only without renaming, and then the original loses its moved values.
@@ -144,17 +150,30 @@ class MemberSelection(NamedTuple):
         return UnionMember(self.stored, member.distance, replace(member.key_use, moves=[]))
 
 
-def _may_be_affected(other: UnionMember, member: UnionMember) -> bool:
-    """Whether renaming for ``member`` may make ``other`` valid, or replace it although it reads the whole value."""
-    ours = member.key_use
+def _validator_may_read(other: UnionMember, selected: UnionMember) -> bool:
+    """Whether a validator may make ``other`` the member that pydantic selects for the stored value."""
+    ours = selected.key_use
+    theirs = other.key_use
+    if not other.is_possible or not theirs.functions:
+        return False
+    if theirs.has_wrong_tag and not ours.has_conflict:
+        return False
+    if theirs.functions <= ours.functions:
+        return not ours.knows_more_than(theirs)
+    return True
+
+
+def _may_replace(other: UnionMember, selected: UnionMember) -> bool:
+    """Whether pydantic may prefer ``other`` after renaming, depending on what the validator of ``selected`` does."""
+    ours = selected.key_use
     theirs = other.key_use
     if other.distance >= CONFLICT:
-        return ours.replaces_moved_misfit_of(theirs)
-    if ours.supplies_field_of(theirs) or theirs.moves_required_field():
+        return False
+    if ours.supplies_field_of(theirs):
         return True
-    if ours.ties_by_filling_defaults_of(theirs):
-        return True
-    return other.is_possible and not ours.keeps_more_than(theirs)
+    if not other.is_possible:
+        return False
+    return ours.removes_keys() or theirs.moves_required_field()
 
 
 def _is_no_rival(other: UnionMember, closest: UnionMember) -> bool:

@@ -732,18 +732,12 @@ def test_a_validator_outside_that_renames_keys_costs_no_second_validation():
 
 def test_a_member_with_a_validator_is_renamed_if_no_member_reads_the_value_as_it_is():
     class Sale(BaseModel):
-        sale_id: int = Field(serialization_alias="id")
+        sale_id: Annotated[int, pydantic.AfterValidator(abs)] = Field(serialization_alias="id")
         amount: int = Field(ge=0)
 
     class Refund(BaseModel):
-        refund_id: int = Field(serialization_alias="id")
-        amount: float
-
-        @pydantic.field_validator("amount")
-        @classmethod
-        def negative(cls, amount):
-            assert amount < 0
-            return amount
+        refund_id: Annotated[int, pydantic.AfterValidator(abs)] = Field(serialization_alias="id")
+        amount: float = Field(lt=0)
 
     envelope = envelope_of(Refund | Sale)
     value = envelope(events=[Sale(sale_id=5, amount=2), Refund(refund_id=6, amount=-2.5)])
@@ -927,10 +921,9 @@ def test_an_excluded_field_takes_no_key_that_another_field_writes():
     assert read_back(User(password="hash"), User) == User(password="hash")
 
 
-@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
 @pytest.mark.parametrize("default", [..., 1])
-def test_a_validator_is_no_reason_to_lose_a_value(default, extra):
-    class Order(Stripping, extra=extra):
+def test_a_validator_is_no_reason_to_lose_a_value(default):
+    class Order(Stripping):
         id: int
         cups: int = Field(default, serialization_alias="Cups")
 

@@ -1,0 +1,304 @@
+"""A union whose members have validators. Selecting a member runs none of them."""
+
+import itertools
+import json
+from decimal import Decimal
+from enum import Enum
+from typing import Annotated, Literal, NamedTuple
+
+import pydantic
+import pytest
+from pydantic import BaseModel, Field
+from pydantic_core import PydanticCustomError
+
+from lanyinglog.format.content import as_json, encode_payload
+
+
+def read(document, kind):
+    return as_json(json.dumps(document).encode(), 1, kind)
+
+
+def read_back(value):
+    payload, _ = encode_payload(value, None)
+    return as_json(payload, 1, type(value))
+
+
+def envelope_of(kind):
+    return pydantic.create_model("Envelope", event=(kind, ...))
+
+
+class Remark(BaseModel):
+    """Its validator could read any key, so only pydantic knows whether it takes a value."""
+
+    text: str
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def unchanged(cls, given):
+        return given
+
+
+class Order(BaseModel):
+    id: int
+    cups: int = Field(1, serialization_alias="Cups")
+
+
+class Payment(BaseModel):
+    """It can read an `Order`'s key under another name, so pydantic is asked which member it selects."""
+
+    order_id: int = Field(serialization_alias="id")
+
+
+def refusing_repeats(seen, error=ValueError):
+    def check(value):
+        if value in seen:
+            raise error("repeated id")
+        seen.add(value)
+        return value
+
+    return pydantic.AfterValidator(check)
+
+
+@pytest.mark.parametrize("error", [ValueError, RuntimeError])
+@pytest.mark.parametrize("default", [..., 1])
+@pytest.mark.parametrize("define", [pydantic.dataclasses.dataclass, None])
+def test_a_validator_with_state_does_not_prevent_renaming(define, default, error):
+    class Unique(BaseModel if define is None else object):
+        id: Annotated[int, refusing_repeats(set(), error)]
+        cups: int = Field(default, serialization_alias="Cups")
+
+    if define is not None:
+        Unique = define(Unique)
+
+    class Count(BaseModel):
+        order_id: int = Field(serialization_alias="id")
+        Cups: int = Field(le=0)
+
+    envelope = envelope_of(Count | Unique)
+    event = read({"event": {"id": 1, "Cups": 5}}, envelope).event
+    assert (type(event), event.id, event.cups) == (Unique, 1, 5)
+    with pytest.raises(error, match="repeated id"):
+        read({"event": {"id": 1, "Cups": 5}}, envelope)
+
+
+@pytest.mark.parametrize("other", [Payment, Remark])
+def test_the_enclosing_model_is_validated_once(other):
+    numbers = itertools.count()
+
+    class Envelope(BaseModel):
+        number: int = Field(default_factory=lambda: next(numbers))
+        event: other | Order
+
+    assert [read({"event": {"id": 1, "Cups": 5}}, Envelope).number for _ in range(3)] == [0, 1, 2]
+
+
+def test_a_validator_that_fills_in_a_field_does_not_prevent_renaming():
+    class Closed(BaseModel):
+        tag: Literal["closed"]
+        name: str
+        title: str | None = Field(None, serialization_alias="Title")
+
+        def model_post_init(self, context):
+            self.title = self.title or self.name
+
+    class Opened(Remark):
+        tag: Literal["opened"]
+
+    value = envelope_of(Opened | Closed)(event=Closed(tag="closed", name="li", title="Dr Li"))
+    assert read_back(value) == value
+
+
+@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+def test_a_union_that_a_validator_may_decide_is_read_as_stored_with_one_warning(extra, caplog):
+    class Unwrapping(Remark, extra=extra):
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def from_order(cls, given):
+            return {"text": str(given["Cups"])}
+
+    envelope = pydantic.create_model(f"Envelope_{extra}", event=(Unwrapping | Order, ...))
+    for _ in range(2):
+        assert read({"event": {"id": 1, "Cups": 5}}, envelope).event.text == "5"
+    (warning,) = caplog.messages
+    assert f"a field in Envelope_{extra} may get its default" in warning
+
+
+@pytest.mark.parametrize("extra", ["allow", "forbid"])
+def test_a_key_that_a_validator_needs_is_not_removed(extra):
+    class Counted(BaseModel, extra=extra):
+        id: int
+        cups: int = Field(serialization_alias="Cups")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def from_written_key(cls, given):
+            return {"id": given["id"], "cups": given.get("Cups")}
+
+    class Reference(BaseModel):
+        id: int
+
+    event = read({"event": {"id": 1, "Cups": 5}}, envelope_of(Counted | Reference)).event
+    assert (type(event), event.cups) == (Counted, 5)
+
+
+def test_a_discriminator_decides_beside_any_validator(caplog):
+    class Opened(Remark):
+        tag: Literal["opened"]
+
+    class Closed(Order):
+        tag: Literal["closed"]
+
+    union = Annotated[Opened | Closed, Field(discriminator="tag")]
+    value = envelope_of(union)(event=Closed(tag="closed", id=1, cups=5))
+    assert read_back(value) == value
+    assert caplog.messages == []
+
+
+def test_a_value_that_a_validator_converts_stays_with_its_member():
+    class Tagged(BaseModel):
+        tags: Annotated[list[str], pydantic.BeforeValidator(str.split)]
+
+    class Note(BaseModel):
+        text: str = Field(serialization_alias="tags")
+
+    assert read({"event": {"tags": "hot tea"}}, envelope_of(Note | Tagged)).event.tags == ["hot", "tea"]
+
+
+def test_a_member_that_its_validator_refuses_takes_no_value_from_a_later_one():
+    class Large(Order):
+        def model_post_init(self, context):
+            assert self.cups > 1
+
+    class Parcel(BaseModel):
+        id: int
+        Cups: int
+        city: str
+
+    union = Annotated[Large | Parcel, Field(union_mode="left_to_right")]
+    value = envelope_of(union)(event=Parcel(id=1, Cups=5, city="Hefei"))
+    assert read_back(value) == value
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+@pytest.mark.parametrize("other", [Point, Decimal, tuple[()]])
+def test_a_member_of_another_shape_is_no_reason_to_lose_a_value(other):
+    class Checked(Order):
+        id: Annotated[int, pydantic.AfterValidator(abs)]
+
+    value = envelope_of(other | Checked)(event=Checked(id=1, cups=5))
+    assert read_back(value) == value
+
+
+def assert_runs_code_as_pydantic_does(event, kind, calls):
+    envelope = envelope_of(kind)
+    expected = envelope.model_validate_json(json.dumps({"event": event}))
+    by_pydantic = calls.copy()
+    calls.clear()
+    assert read({"event": event}, envelope) == expected
+    assert calls == by_pydantic != []
+
+
+@pytest.mark.parametrize("default", [..., 1])
+@pytest.mark.parametrize("key", ["Cups", "count"])
+@pytest.mark.parametrize("unknown", [{}, {"till": 2}])
+def test_a_member_that_renames_its_own_keys_is_validated_once(unknown, key, default):
+    calls = []
+
+    class Renaming(BaseModel):
+        cups: int = Field(default, serialization_alias="Cups")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def from_stored_key(cls, given):
+            calls.append(given)
+            return {"cups": given[key]}
+
+    class Stock(BaseModel):
+        left: int = Field(serialization_alias=key)
+
+    assert_runs_code_as_pydantic_does({key: 5} | unknown, Stock | Renaming | Remark, calls)
+
+
+@pytest.mark.parametrize(("kind", "stored"), [(int, "7"), (Decimal, 2.5), (pydantic.AwareDatetime, 1_800_000_000)])
+def test_a_value_that_pydantic_converts_is_validated_once(kind, stored):
+    calls = []
+
+    class Sale(BaseModel):
+        amount: Annotated[kind, pydantic.AfterValidator(calls.append)]
+
+    class Refund(BaseModel):
+        refunded: float = Field(serialization_alias="amount")
+
+    assert_runs_code_as_pydantic_does({"amount": stored}, Refund | Sale, calls)
+
+
+def test_a_union_in_embedded_json_is_validated_once():
+    calls = []
+
+    class Sale(BaseModel):
+        id: Annotated[int, pydantic.AfterValidator(calls.append)]
+
+    class Refund(BaseModel):
+        sale_id: int = Field(serialization_alias="id")
+
+    assert_runs_code_as_pydantic_does('{"id":5}', pydantic.Json[Refund | Sale], calls)
+
+
+@pytest.mark.parametrize("error", [ValueError("repeated"), KeyError("repeated"), PydanticCustomError("id", "repeated")])
+def test_a_value_that_its_validator_refuses_does_not_become_another_member(error):
+    class Sale(BaseModel):
+        id: int
+
+        def model_post_init(self, context):
+            raise error
+
+    class Refund(BaseModel):
+        sale_id: int = Field(serialization_alias="id")
+
+    envelope = envelope_of(Refund | Sale)
+    with pytest.raises((ValueError, KeyError), match="repeated"):
+        read({"event": {"id": 1}}, envelope)
+
+
+@pytest.mark.parametrize("error", [ValueError, ZeroDivisionError])
+def test_a_value_is_renamed_if_its_validator_refuses_only_the_default(error):
+    class Large(Order):
+        def model_post_init(self, context):
+            if self.cups == 1:
+                raise error
+
+    value = envelope_of(Remark | Large)(event=Large(id=1, cups=5))
+    assert read_back(value) == value
+
+
+def test_a_moved_tag_does_not_fill_the_optional_field_of_another_member():
+    Kind = Enum("Kind", {"OPENED": "opened"})
+
+    class Opened(BaseModel):
+        event_type: Literal[Kind.OPENED] = Field(Kind.OPENED, serialization_alias="eventType")
+
+    class Other(BaseModel):
+        event_type: str = "other"
+
+    value = envelope_of(Opened | Other)(event=Opened())
+    assert read_back(value) == value
+
+
+def test_an_object_that_is_the_default_is_not_validated():
+    calls = []
+
+    class Address(BaseModel):
+        city: str
+
+        def model_post_init(self, context):
+            calls.append(self.city)
+
+    class Parcel(BaseModel):
+        address: Address = Field(Address(city="Hefei"), serialization_alias="Address")
+
+    assert read_back(Parcel()) == Parcel()
+    assert calls == ["Hefei"]
