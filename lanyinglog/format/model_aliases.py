@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_choice import position_validator
+from lanyinglog.format.model_choice import position_for, position_validator
 from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_write_null
 from lanyinglog.format.models import MASK, to_builtins
 
@@ -41,7 +41,8 @@ class AliasMap:
         self.definitions: dict[str, Schema] = {}
         self.fields: dict[int, list[AliasedField]] = {}
         """By the id of an object's schema."""
-        self.ignoring_extras: set[int] = set()
+        self.extra_behaviors: dict[int, str] = {}
+        """What each object does with an unknown key: "ignore", "allow" or "forbid"."""
         self._position_validators: dict[int, Any] = {}
         self._writes_null: dict[int, bool] = {}
         self._unread_keys: set[bytes] = set()
@@ -67,11 +68,14 @@ class AliasMap:
 
     def selected_position(self, union: Schema, value: object) -> int | None:
         """The position of the member that pydantic selects for ``value``, or `None` if it refuses the value."""
-        with suppress(Exception):  # a validator may fail in any way on another member's value
-            if id(union) not in self._position_validators:
+        if id(union) not in self._position_validators:
+            self._position_validators[id(union)] = None
+            with suppress(Exception):  # a type's own schema may not build as a copy, which must not fail the read
                 self._position_validators[id(union)] = position_validator(union, self.definitions)
-            return int(self._position_validators[id(union)].validate_json(json.dumps(value)))
-        return None
+        validator = self._position_validators[id(union)]
+        if validator is None:
+            return None
+        return position_for(value, validator)
 
     def _collect(self, part: object, config: Schema) -> None:
         if isinstance(part, list | tuple):
@@ -87,8 +91,8 @@ class AliasMap:
             self.definitions[schema["ref"]] = schema
         if schema["type"] in OBJECTS:
             fields = self.fields[id(schema)] = list(_fields_of(schema, config))
-            if (schema.get("extra_behavior") or config.get("extra_fields_behavior")) in (None, "ignore"):
-                self.ignoring_extras.add(id(schema))
+            extra_behavior = schema.get("extra_behavior") or config.get("extra_fields_behavior")
+            self.extra_behaviors[id(schema)] = extra_behavior or "ignore"
             unread = [key for field in fields for key in (field.written, field.name) if (key,) not in field.read]
             for key in unread:
                 self._unread_keys |= _search_terms(key)

@@ -6,22 +6,18 @@ in pydantic's own read, this validator is built from a copy of the schema that l
 
 from __future__ import annotations
 
+import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
-from lanyinglog.format.model_schemas import (
-    NO_SCHEMAS,
-    VALIDATORS,
-    Schema,
-    has_own_lookup,
-    members_of,
-    module_of,
-    validator_of,
-)
+from lanyinglog.format.model_schemas import NO_SCHEMAS, Schema, members_of, runs_validator, validator_of
 
-_STATELESS_MODULES = ("pydantic.networks", "pydantic._internal._validators")
-"""Their functions read types such as URLs and IP addresses. Others of pydantic wrap the application's."""
+_CALLS_MIN = 1_000
+"""The validators' stand-ins get this many calls for one value, and one more for each of its bytes.
+
+In a recursive union the real validators may be what keeps pydantic from trying every combination of members.
+"""
 _HOOKS = ("post_init", "custom_init", "generic_origin", "default_factory", "default_factory_takes_data")
 
 
@@ -30,14 +26,49 @@ class _Instance:
 
 
 def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
-    """Returns the member's position among `members_of`."""
     if isinstance(union["choices"], dict):  # a discriminator selects without the members
         choices: Any = {tag: _giving(position, {"type": "any"}) for position, tag in enumerate(union["choices"])}
     else:
         choices = [_giving(position, _without_code(member)) for position, member in enumerate(members_of(union))]
     copy = union | {"choices": choices}
     copy.pop("ref", None)  # a recursive member must still refer to the real union
-    return validator_of(copy, _without_code(definitions))
+    return validator_of(copy, _without_code(_definitions_used_by(copy, definitions)))
+
+
+def position_for(value: object, validator: Any) -> int | None:
+    """The position of the selected member among `members_of`. `None` if pydantic refuses, or takes too many calls."""
+    text = json.dumps(value)
+    calls_left = iter(range(_CALLS_MIN + len(text)))
+    try:
+        return int(validator.validate_json(text, context=calls_left))
+    except Exception:  # a discriminator function may fail in any way on another member's value
+        return None
+
+
+def _definitions_used_by(schema: Schema, definitions: dict[str, Schema]) -> dict[str, Schema]:
+    """A large type has many unions, and each would otherwise compile all of its models."""
+    used: dict[str, Schema] = {}
+    pending = list(_references_in(schema))
+    while pending:
+        reference = pending.pop()
+        if reference not in used:
+            used[reference] = definitions[reference]
+            pending.extend(_references_in(used[reference]))
+    return used
+
+
+def _references_in(part: object) -> Iterator[str]:
+    if isinstance(part, list | tuple):
+        for child in part:
+            yield from _references_in(child)
+    elif not isinstance(part, dict):
+        return
+    elif not isinstance(part.get("type"), str):  # fields by their names
+        yield from _references_in(list(part.values()))
+    elif part["type"] == "definition-ref":
+        yield part["schema_ref"]
+    else:
+        yield from _references_in([child for key, child in part.items() if key not in NO_SCHEMAS])
 
 
 def _giving(result: int, schema: Schema) -> Any:
@@ -66,27 +97,26 @@ def _replacements(schema: Schema) -> Schema:
         return {"default": None, "validate_default": False}
     if kind == "default":
         return {"validate_default": False}
-    if kind == "enum" and has_own_lookup(schema):
-        return {"type": "function-plain", "function": _calling(_unchanged)}
     if kind == "chain":  # a later step gets what a validator has returned
         return {"steps": [_without_code(schema["steps"][0])]}
-    if kind not in VALIDATORS or module_of(schema["function"]["function"]) in _STATELESS_MODULES:
+    if not runs_validator(schema):
         return {}
     if kind in ("function-before", "function-wrap"):
-        return {"type": "function-wrap", "function": _calling(_validate_objects)}
-    return {"function": _calling(_unchanged)}
-
-
-def _calling(function: Callable[..., object]) -> Schema:
-    return {"type": "no-info", "function": function}
+        return {"type": "function-wrap", "function": {"type": "with-info", "function": _validate_objects}}
+    accepting = {"type": "no-info", "function": _unchanged}
+    if kind == "enum":
+        return {"type": "function-plain", "function": accepting}
+    return {"function": accepting}
 
 
 def _unchanged(value: object) -> object:
     return value
 
 
-def _validate_objects(value: object, validate: Callable[[object], object]) -> object:
+def _validate_objects(value: object, validate: Callable[[object], object], info: Any) -> object:
     """A validator may convert any value. For an object, `MemberSelection` takes that into account."""
+    if next(info.context, None) is None:
+        raise RuntimeError("too many calls")  # unlike a `ValueError`, this ends pydantic's search
     try:
         return validate(value)
     except ValueError:

@@ -63,7 +63,7 @@ def _cached_decoder(kind: Any, spelling: str) -> Decode:
 def _new_decoder(kind: Any) -> Decode:
     if is_pydantic(kind):
         validate = kind.__pydantic_validator__.validate_json  # first, because it completes a deferred model
-        return partial(_decode_pydantic, kind.__name__, validate, AliasMap(kind.__pydantic_core_schema__))
+        return partial(_decode_pydantic, repr(kind), validate, AliasMap(kind.__pydantic_core_schema__))
     try:
         return _delegating_decoder(kind)
     except TypeError as unsupported:  # such as a dataclass with a union of models in a field
@@ -193,13 +193,28 @@ def _decode_pydantic(name: str, validate: Decode, aliases: AliasMap, payload: by
         return _validate_renamed(validate, aliases, payload, cautious.payload)
     try:
         value = _validate_renamed(validate, aliases, payload, cautious.payload)
-    except Exception:  # a validator may refuse the default of a field that is not renamed, with an error of its own
-        renamed = rename(aliases, payload, is_refused=True).payload
-        if renamed == cautious.payload:
+    except ValueError as refusal:
+        if _comes_from_validator(refusal):  # a repeated order must not come back as another member
             raise
-        return _validate_renamed(validate, aliases, payload, renamed)
+        return _rename_after(refusal, validate, aliases, payload)
     _warn_of_undecided_union(name)
     return value
+
+
+def _comes_from_validator(refusal: ValueError) -> bool:
+    """False if only pydantic's own checks of keys, types and constraints have failed."""
+    core = sys.modules["pydantic_core"]
+    if not isinstance(refusal, core.ValidationError):
+        return True
+    own_checks = set(get_args(core.core_schema.ErrorType)) - {"value_error", "assertion_error"}
+    return any(error["type"] not in own_checks for error in refusal.errors())
+
+
+def _rename_after(refusal: ValueError, validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
+    try:
+        return validate(rename(aliases, payload, is_refused=True).payload)
+    except ValueError as second_refusal:  # it may only say that a validator has seen the payload before
+        raise ValueError(f"{refusal}\nand with the keys of its unions renamed: {second_refusal}") from second_refusal
 
 
 @lru_cache(maxsize=TYPES_MAX)

@@ -55,11 +55,16 @@ class KeyUse:
     functions_with_unknown_keys: set[int] = field(default_factory=set)
     has_extras: bool = False
     """Whether an unknown key is in an object that does not ignore it."""
+    has_forbidden_key: bool = False
+    checks_extras: bool = False
+    """Whether an object would keep or refuse a further key."""
+    has_validator: bool = False
+    """Whether the application's code may refuse the value."""
     has_conflict: bool = False
     """Whether a tag or a shape is wrong, also if a validator may repair that."""
     has_wrong_tag: bool = False
     is_undecided: bool = False
-    """Whether a union is left as it is stored, because a validator of another member may read it."""
+    """Whether a union is left as it is stored, because its member depends on a validator."""
 
     def add(self, inner: KeyUse) -> None:
         self.moves += inner.moves
@@ -70,6 +75,9 @@ class KeyUse:
         self.functions |= inner.functions
         self.functions_with_unknown_keys |= inner.functions_with_unknown_keys
         self.has_extras |= inner.has_extras
+        self.has_forbidden_key |= inner.has_forbidden_key
+        self.checks_extras |= inner.checks_extras
+        self.has_validator |= inner.has_validator
         self.has_conflict |= inner.has_conflict
         self.has_wrong_tag |= inner.has_wrong_tag
         self.is_undecided |= inner.is_undecided
@@ -100,12 +108,8 @@ class KeyUse:
     def supplies_field_of(self, other: KeyUse) -> bool:
         return any(path[0] in other.missing for move in self.moves for path in move.field.read)
 
-    def ties_by_filling_defaults_of(self, other: KeyUse) -> bool:
-        """Whether the moves also set optional fields of ``other``, which then has as many set fields as this type."""
-        filling = [move.source for move in self.moves if not other.defaulted.isdisjoint(_sources_by_target([move]))]
-        if not filling:
-            return False
-        return _places(other.unknown) <= _places(filling) | _places_within(self.unknown)
+    def fills_default_of(self, other: KeyUse) -> bool:
+        return not other.defaulted.isdisjoint(_sources_by_target(self.moves))
 
     def replaces_moved_misfit_of(self, other: KeyUse) -> bool:
         """Whether the moves fill a field of ``other`` from another key than its own, whose value does not fit."""

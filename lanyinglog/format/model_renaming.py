@@ -28,6 +28,7 @@ from lanyinglog.format.model_schemas import (
     is_tag,
     may_repair_input,
     members_of,
+    runs_validator,
     values_of,
 )
 from lanyinglog.format.model_unions import CONFLICT, MISMATCH, MISSING_FIELD, MemberSelection, UnionMember
@@ -50,7 +51,7 @@ class RenamedPayload(NamedTuple):
     payload: bytes
     """The given object itself, if no field has to move."""
     is_undecided: bool = False
-    """Whether a union is left as it is stored, because a validator of another member may read it."""
+    """Whether a union is left as it is stored, because its member depends on a validator."""
 
 
 def rename(aliases: AliasMap, payload: bytes, *, takes_names: bool = True, is_refused: bool = False) -> RenamedPayload:
@@ -89,6 +90,7 @@ class Renaming:
 
     def walk(self, value: Any, schema: Schema) -> Renamed:
         kind = schema["type"]
+        self._key_use.has_validator |= runs_validator(schema)
         if kind in self.opaque or (kind == "nullable" and value is None):
             return Renamed(value, 0)
         if kind == "definition-ref":
@@ -199,10 +201,13 @@ class Renaming:
         read_keys = {path[0] for field in fields for path in field.read}
         sources = self._sources(given, fields, is_dataclass=schema["type"] == "dataclass-args")
         unknown = given.keys() - {source[0] for source in sources.values()}
-        ignores_extras = id(schema) in self.aliases.ignoring_extras
+        extra_behavior = self.aliases.extra_behaviors[id(schema)]
+        ignores_extras = extra_behavior == "ignore"
+        self._key_use.checks_extras |= not ignores_extras
         if unknown:
             self._key_use.unknown += [StoredKey(given, key) for key in unknown - computed_keys(schema)]
             self._key_use.has_extras |= not ignores_extras
+            self._key_use.has_forbidden_key |= extra_behavior == "forbid"
         distance = MISMATCH * len(unknown)
         result = dict(given)
         moved = []

@@ -17,7 +17,9 @@ _ARRAYS = ("deque", "frozenset", "list", "set", "tuple")
 _NUMBERS = ("complex", "fraction")
 _TIMES = ("date", "datetime", "time", "timedelta")
 _WITHOUT_PARTS = (*SCALARS, *_NUMBERS, *_TIMES, "bytes", "multi-host-url", "none", "url", "uuid")
-VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
+_PYDANTIC_VALIDATORS = ("pydantic.networks", "pydantic._internal._validators")
+"""The modules that read types such as URLs and IP addresses. Other functions of pydantic wrap the application's."""
+_VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 
 
 def values_of(constants: list[object]) -> list[object]:
@@ -56,26 +58,35 @@ def has_wrong_shape(value: object, schema: Schema) -> bool:
     if kind == "literal":
         return value not in values_of(schema["expected"])
     if kind == "enum":
-        return not has_own_lookup(schema) and value not in values_of(schema["members"])
+        return not _has_own_lookup(schema) and value not in values_of(schema["members"])
     if isinstance(value, dict):
         return kind in ("decimal", *_ARRAYS)
     return kind in ("dict", *OBJECTS)
 
 
-def has_own_lookup(enum: Schema) -> bool:
-    return module_of(enum["cls"]._missing_) != "enum"
+def _has_own_lookup(enum: Schema) -> bool:
+    return _module_of(enum["cls"]._missing_) != "enum"
+
+
+def runs_validator(schema: Schema) -> bool:
+    """Whether this part of a type, without its inner parts, passes the value to the application's code."""
+    if schema["type"] in _VALIDATORS:
+        return _module_of(schema["function"]["function"]) not in _PYDANTIC_VALIDATORS
+    if schema["type"] == "enum":
+        return _has_own_lookup(schema)
+    return bool(schema.get("post_init") or schema.get("custom_init"))
 
 
 def may_repair_input(schema: Schema) -> bool:
     """Whether pydantic may accept a value that the inner schema refuses."""
     if schema["type"] in ("function-before", "function-wrap"):
-        return module_of(schema["function"]["function"]) != "pydantic.networks"  # that one only wraps a parsed URL
+        return _module_of(schema["function"]["function"]) != "pydantic.networks"  # that one only wraps a parsed URL
     if schema.get("custom_init"):
         return True
     return schema.get("on_error") in ("omit", "default")
 
 
-def module_of(function: object) -> str | None:
+def _module_of(function: object) -> str | None:
     return getattr(function, "__module__", None)
 
 
@@ -156,7 +167,7 @@ def has_validator(part: object) -> bool:
         return any(map(has_validator, part.values()))
     if kind == "model":  # only pydantic reads it
         return False
-    if kind in VALIDATORS:
+    if kind in _VALIDATORS:
         return True
     if kind == "json-or-python":  # pydantic has validators of its own for Python objects, as in a `Sequence`
         return has_validator(part["json_schema"])

@@ -3,8 +3,8 @@
 Renaming can make pydantic select another member, and released programs rely on its choice for the value as it is
 stored. That choice, the original member, therefore stands unless it loses a part of the value that another one keeps.
 
-pydantic is asked without the members' validators, so its answer does not show what a validator reads from keys that
-belong to no field. A value is therefore not renamed if that could take it from a member with such a validator.
+pydantic is asked without the members' validators, so its answer does not show what they refuse, or what they read from
+keys that belong to no field. A value is therefore not renamed if that could change it for the real original.
 """
 
 from __future__ import annotations
@@ -45,9 +45,8 @@ class MemberSelection(NamedTuple):
     """Gives the position of the member that pydantic selects for a value."""
     is_inside_validator: bool
     """Whether a validator may change the value before the union gets it, which pydantic's answer does not show."""
-
     is_refused: bool
-    """Whether pydantic has refused the payload, so that no member can lose it."""
+    """Whether pydantic has refused the payload, so that renaming can't spoil a result."""
 
     def select(self) -> UnionMember:
         by_distance = sorted(self.members, key=lambda member: (member.distance, member.value != self.stored))
@@ -66,9 +65,11 @@ class MemberSelection(NamedTuple):
         return selected
 
     def _depends_on_validator(self, selected: UnionMember) -> bool:
-        """Whether renaming for ``selected`` may take the value from a member whose validator reads it as stored."""
+        """Whether renaming for ``selected`` may be wrong, depending on what a validator reads or refuses."""
         others = [other for other in self.members if other is not selected]
         if any(_validator_may_read(other, selected) for other in others):
+            return True
+        if selected.key_use.has_validator and any(_is_changed_for(other, selected) for other in others):
             return True
         if not selected.key_use.functions:
             return False
@@ -163,6 +164,17 @@ def _validator_may_read(other: UnionMember, selected: UnionMember) -> bool:
     return True
 
 
+def _is_changed_for(other: UnionMember, selected: UnionMember) -> bool:
+    """Whether ``other`` would read something else after renaming, if a validator refuses ``selected``."""
+    ours = selected.key_use
+    theirs = other.key_use
+    if not other.is_possible or theirs.has_forbidden_key:
+        return False
+    if other.value == selected.value:
+        return False
+    return theirs.checks_extras or ours.fills_default_of(theirs) or ours.removes_key_of(theirs)
+
+
 def _may_replace(other: UnionMember, selected: UnionMember) -> bool:
     """Whether pydantic may prefer ``other`` after renaming, depending on what the validator of ``selected`` does."""
     ours = selected.key_use
@@ -177,7 +189,7 @@ def _may_replace(other: UnionMember, selected: UnionMember) -> bool:
 
 
 def _is_no_rival(other: UnionMember, closest: UnionMember) -> bool:
-    """Whether renaming for ``closest`` is safe beside ``other``. This spares the validators a further run."""
+    """Whether renaming for ``closest`` is safe beside ``other``. This saves the time for asking pydantic."""
     ours = closest.key_use
     theirs = other.key_use
     if ours.removes_misfit_of(theirs) or ours.replaces_moved_misfit_of(theirs):
@@ -188,7 +200,7 @@ def _is_no_rival(other: UnionMember, closest: UnionMember) -> bool:
         return False
     if not other.is_possible:
         return True
-    if ours.moves_key_of(theirs) or ours.ties_by_filling_defaults_of(theirs):
+    if ours.moves_key_of(theirs) or ours.fills_default_of(theirs):
         return False
     if ours.functions != theirs.functions:  # a validator of only one member may read or repair anything
         return False

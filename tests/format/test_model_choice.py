@@ -120,7 +120,7 @@ def test_a_union_that_a_validator_may_decide_is_read_as_stored_with_one_warning(
     for _ in range(2):
         assert read({"event": {"id": 1, "Cups": 5}}, envelope).event.text == "5"
     (warning,) = caplog.messages
-    assert f"a field in Envelope_{extra} may get its default" in warning
+    assert f"a field in {envelope!r} may get its default" in warning
 
 
 @pytest.mark.parametrize("extra", ["allow", "forbid"])
@@ -271,8 +271,68 @@ def test_a_value_is_renamed_if_its_validator_refuses_only_the_default(error):
             if self.cups == 1:
                 raise error
 
-    value = envelope_of(Remark | Large)(event=Large(id=1, cups=5))
+    value = envelope_of(Payment | Large)(event=Large(id=1, cups=5))
     assert read_back(value) == value
+
+
+@pytest.mark.parametrize("mode", ["smart", "left_to_right"])
+@pytest.mark.parametrize("extra", ["ignore", "allow"])
+def test_a_member_that_its_validator_refuses_adds_no_key_to_another(extra, mode):
+    class Known(Order):
+        def model_post_init(self, context):
+            assert self.id > 0
+
+    class Unknown(BaseModel, extra=extra):
+        id: int
+        cups: str = "none"
+
+    envelope = envelope_of(Annotated[Known | Unknown, Field(union_mode=mode)])
+    document = {"event": {"id": -1, "Cups": 5}}
+    assert read(document, envelope) == envelope.model_validate(document)
+
+
+@pytest.mark.parametrize("error", [ValueError, RuntimeError])
+def test_a_value_that_a_converting_validator_refuses_is_not_renamed_for_another_member(error):
+    class Legacy(BaseModel):
+        count: int
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def refuse(cls, given):
+            raise error("repeated id")
+
+    with pytest.raises(error, match="repeated id"):
+        read({"event": {"id": 1}}, envelope_of(Payment | Legacy))
+
+
+def test_a_second_refusal_does_not_hide_the_first():
+    class Envelope(BaseModel):
+        id: Annotated[int, refusing_repeats(set())]
+        event: Remark | Payment
+
+    with pytest.raises(ValueError, match=r"(?s)order_id\s+Field required.*repeated id"):
+        read({"id": 1, "event": {"id": 1}}, Envelope)
+
+
+def only(operator):
+    def check(given):
+        assert given["operator"] == operator
+        return given
+
+    return pydantic.BeforeValidator(check)
+
+
+class Term(BaseModel):
+    operator: str
+    term_id: int = Field(0, serialization_alias="termId")
+    inner: "Annotated[Term, only('and')] | Annotated[Term, only('or')] | Annotated[Term, only('not')] | None" = None
+
+
+def test_a_recursive_union_that_validators_decide_is_not_searched_whole():
+    document = None
+    for _ in range(25):  # 3**25 combinations
+        document = {"operator": "not", "termId": 0, "inner": document}
+    assert read(document, Term) == Term.model_validate(document)
 
 
 def test_a_moved_tag_does_not_fill_the_optional_field_of_another_member():

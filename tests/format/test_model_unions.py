@@ -1075,27 +1075,6 @@ def test_a_member_with_another_tag_costs_no_second_validation():
     assert seen == [1]
 
 
-@pytest.mark.parametrize("shared", ["tag", "field"])
-def test_a_member_that_keeps_less_costs_no_second_validation_for_a_shared_name(shared):
-    seen = []
-
-    class Order(BaseModel):
-        id: Annotated[int, pydantic.AfterValidator(seen.append)]
-        kind: Literal["order"] = Field("order", serialization_alias="type")
-        cups: int = Field(1, serialization_alias="Cups")
-
-    class Ping(BaseModel):
-        id: int
-        kind: Literal["ping"] = "ping"
-
-    class Count(BaseModel):
-        cups: int = 0
-
-    other = {"tag": Ping, "field": Count}[shared]
-    (event,) = read(b'{"events":[{"id":1,"type":"order","Cups":2}]}', envelope_of(Order | other)).events
-    assert (type(event), event.cups, seen) == (Order, 2, [1])
-
-
 def test_a_random_id_is_no_reason_to_select_a_base_class():
     class Ping(BaseModel):
         id: UUID = Field(default_factory=uuid4)
