@@ -93,6 +93,8 @@ class MemberSelection(NamedTuple):
                 continue
             if member.is_possible and self._is_selected(member):
                 return self._as_confirmed(member)
+        if self._selected_for(closest.value) is not None:  # a refusal is better than another member
+            return self._without_renaming(closest)
         return self._as_unconfirmed(closest)  # the value may still be valid inside its enclosing model
 
     def _original_or_better(self, original: UnionMember, by_distance: list[UnionMember]) -> UnionMember:

@@ -305,6 +305,17 @@ def test_a_value_that_a_converting_validator_refuses_is_not_renamed_for_another_
         read({"event": {"id": 1}}, envelope_of(Payment | Legacy))
 
 
+def test_a_refused_value_is_not_renamed_if_another_member_would_then_get_it():
+    class Sms(BaseModel):
+        body: str
+
+    class Email(BaseModel):
+        body: str = Field(serialization_alias="Body")
+
+    with pytest.raises(ValueError, match="Field required"):
+        read_back(envelope_of(Sms | Email)(event=Email(body="hi")))
+
+
 def test_a_second_refusal_does_not_hide_the_first():
     class Envelope(BaseModel):
         id: Annotated[int, refusing_repeats(set())]
