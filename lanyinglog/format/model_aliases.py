@@ -156,10 +156,11 @@ def _may_change_default(schema: Schema) -> bool:
     if schema["type"] != "default":
         return False
     words = repr(schema["schema"])
-    if "'function-" in words or "'post_init'" in words:
+    if "'function-" in words:
         return True
-    if "'choices'" in words and "'fields'" in words:  # the default may come back as another member of its union
-        return True
+    if "default" in schema and "'fields'" in words:  # unlike the result of a factory, this object exists already
+        if "'post_init'" in words or "'choices'" in words:
+            return True
     return schema.get("default", ABSENT) is None and schema["schema"]["type"] != "nullable"
 
 

@@ -13,8 +13,8 @@ from typing import Any
 
 from lanyinglog.format.model_schemas import NO_SCHEMAS, Schema, members_of, runs_validator, validator_of
 
-_CALLS_MIN = 1_000
-"""The validators' stand-ins get this many calls for one value, and one more for each of its bytes.
+_VISITS_MAX = 64
+"""How often the validators' stand-ins may get one object or array.
 
 In a recursive union the real validators may be what keeps pydantic from trying every combination of members.
 """
@@ -23,6 +23,17 @@ _HOOKS = ("post_init", "custom_init", "generic_origin", "default_factory", "defa
 
 class _Instance:
     """Stands for every model and dataclass. Given the real class, pydantic would use that class's own validator."""
+
+
+class _Visits:
+    def __init__(self) -> None:
+        self._by_id: dict[int, list[object]] = {}  # holding a value keeps its id from being used again
+
+    def count(self, value: object) -> None:
+        visits = self._by_id.setdefault(id(value), [])
+        visits.append(value)
+        if len(visits) > _VISITS_MAX:
+            raise RuntimeError("too many visits")  # unlike a `ValueError`, this ends pydantic's search
 
 
 def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
@@ -36,11 +47,9 @@ def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
 
 
 def position_for(value: object, validator: Any) -> int | None:
-    """The position of the selected member among `members_of`. `None` if pydantic refuses, or takes too many calls."""
-    text = json.dumps(value)
-    calls_left = iter(range(_CALLS_MIN + len(text)))
+    """The selected member's position among `members_of`. `None` if pydantic refuses, or searches for too long."""
     try:
-        return int(validator.validate_json(text, context=calls_left))
+        return int(validator.validate_json(json.dumps(value), context=_Visits()))
     except Exception:  # a discriminator function may fail in any way on another member's value
         return None
 
@@ -85,12 +94,15 @@ def _without_code(part: Any) -> Any:
     copy = {key: child for key, child in part.items() if key not in _HOOKS}
     for key in copy.keys() - NO_SCHEMAS:
         copy[key] = _without_code(copy[key])
-    return copy | _replacements(part)
+    return copy | _replacements(part, copy)
 
 
-def _replacements(schema: Schema) -> Schema:
+def _replacements(schema: Schema, copy: Schema) -> Schema:
     """The entries that take the place of the application's code. They accept what that code may accept."""
     kind = schema["type"]
+    converting = {"type": "function-wrap", "function": {"type": "with-info", "function": _validate_objects}}
+    if schema.get("custom_init"):
+        return {"cls": _Instance, "schema": converting | {"schema": copy["schema"]}}
     if kind in ("model", "dataclass"):
         return {"cls": _Instance}
     if "default_factory" in schema:
@@ -98,11 +110,11 @@ def _replacements(schema: Schema) -> Schema:
     if kind == "default":
         return {"validate_default": False}
     if kind == "chain":  # a later step gets what a validator has returned
-        return {"steps": [_without_code(schema["steps"][0])]}
+        return {"steps": copy["steps"][:1]}
     if not runs_validator(schema):
         return {}
     if kind in ("function-before", "function-wrap"):
-        return {"type": "function-wrap", "function": {"type": "with-info", "function": _validate_objects}}
+        return converting
     accepting = {"type": "no-info", "function": _unchanged}
     if kind == "enum":
         return {"type": "function-plain", "function": accepting}
@@ -115,8 +127,8 @@ def _unchanged(value: object) -> object:
 
 def _validate_objects(value: object, validate: Callable[[object], object], info: Any) -> object:
     """A validator may convert any value. For an object, `MemberSelection` takes that into account."""
-    if next(info.context, None) is None:
-        raise RuntimeError("too many calls")  # unlike a `ValueError`, this ends pydantic's search
+    if isinstance(value, dict | list):
+        info.context.count(value)
     try:
         return validate(value)
     except ValueError:

@@ -196,7 +196,10 @@ def _decode_pydantic(name: str, validate: Decode, aliases: AliasMap, payload: by
     except ValueError as refusal:
         if _comes_from_validator(refusal):  # a repeated order must not come back as another member
             raise
-        return _rename_after(refusal, validate, aliases, payload)
+        try:
+            value = validate(rename(aliases, payload, is_refused=True).payload)
+        except Exception:  # it may only say that a validator has seen the payload before
+            raise refusal from None
     _warn_of_undecided_union(name)
     return value
 
@@ -210,18 +213,11 @@ def _comes_from_validator(refusal: ValueError) -> bool:
     return any(error["type"] not in own_checks for error in refusal.errors())
 
 
-def _rename_after(refusal: ValueError, validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
-    try:
-        return validate(rename(aliases, payload, is_refused=True).payload)
-    except ValueError as second_refusal:  # it may only say that a validator has seen the payload before
-        raise ValueError(f"{refusal}\nand with the keys of its unions renamed: {second_refusal}") from second_refusal
-
-
 @lru_cache(maxsize=TYPES_MAX)
 def _warn_of_undecided_union(name: str) -> None:
     logging.getLogger("lanyinglog").warning(
-        "a field in %s may get its default in place of the stored value, because a validator hides which member of a"
-        " union is meant: give the field an alias that is both written and read, or give the union a discriminator",
+        "a union in %s may give another member, or a default in place of a stored value, because a validator hides"
+        " which member is meant: give the union a discriminator, or its members' fields an alias that is also read",
         name,
     )
 
@@ -235,7 +231,7 @@ def _validate_renamed(validate: Decode, aliases: AliasMap, payload: bytes, renam
         without_names = rename(aliases, payload, takes_names=False).payload
         if without_names != renamed:  # a key of a foreign document may equal a field's name by chance
             return validate(without_names)
-        with suppress(ValueError, LookupError, TypeError):  # the model's own validator may expect the written keys
+        with suppress(Exception):  # the model's own validator may expect the written keys
             value = validate(payload)
             if as_written(value) == json.loads(payload):
                 return value

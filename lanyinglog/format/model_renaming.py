@@ -170,8 +170,15 @@ class Renaming:
         return Renamed(selected.value, selected.distance)
 
     def _select(self, value: Any, union: Schema, members: list[UnionMember]) -> UnionMember:
-        ask_pydantic = partial(self.aliases.selected_position, union)
-        return MemberSelection(value, members, ask_pydantic, self._is_inside_validator, self._is_refused).select()
+        selection = MemberSelection(
+            value,
+            members,
+            ask_pydantic=partial(self.aliases.selected_position, union),
+            is_inside_validator=self._is_inside_validator,
+            has_discriminator="discriminator" in union,
+            is_refused=self._is_refused,
+        )
+        return selection.select()
 
     def _member(self, value: Any, schema: Schema) -> UnionMember:
         outside = self._key_use

@@ -18,7 +18,7 @@ _NUMBERS = ("complex", "fraction")
 _TIMES = ("date", "datetime", "time", "timedelta")
 _WITHOUT_PARTS = (*SCALARS, *_NUMBERS, *_TIMES, "bytes", "multi-host-url", "none", "url", "uuid")
 _PYDANTIC_VALIDATORS = ("pydantic.networks", "pydantic._internal._validators")
-"""The modules that read types such as URLs and IP addresses. Other functions of pydantic wrap the application's."""
+"""The modules that read types such as URLs and IP addresses."""
 _VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 
 
@@ -69,12 +69,19 @@ def _has_own_lookup(enum: Schema) -> bool:
 
 
 def runs_validator(schema: Schema) -> bool:
-    """Whether this part of a type, without its inner parts, passes the value to the application's code."""
+    """Whether this part of a type, without its inner parts, passes the value to a function that may refuse it.
+
+    Some functions of pydantic count too, such as that for a `Path`, because its modules also wrap the application's.
+    """
     if schema["type"] in _VALIDATORS:
         return _module_of(schema["function"]["function"]) not in _PYDANTIC_VALIDATORS
     if schema["type"] == "enum":
         return _has_own_lookup(schema)
-    return bool(schema.get("post_init") or schema.get("custom_init"))
+    if schema.get("custom_init"):
+        return True
+    if schema["type"] == "model" and schema.get("post_init"):  # pydantic's own hook only sets private attributes
+        return _module_of(schema["cls"].model_post_init) != "pydantic._internal._model_construction"
+    return bool(schema.get("post_init"))
 
 
 def may_repair_input(schema: Schema) -> bool:

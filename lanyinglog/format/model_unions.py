@@ -45,29 +45,33 @@ class MemberSelection(NamedTuple):
     """Gives the position of the member that pydantic selects for a value."""
     is_inside_validator: bool
     """Whether a validator may change the value before the union gets it, which pydantic's answer does not show."""
+    has_discriminator: bool
     is_refused: bool
-    """Whether pydantic has refused the payload, so that renaming can't spoil a result."""
+    """Whether pydantic has refused the payload while its undecided unions were left as they are stored."""
 
     def select(self) -> UnionMember:
         by_distance = sorted(self.members, key=lambda member: (member.distance, member.value != self.stored))
         closest, *others = by_distance
         if closest.value == self.stored:
             return closest
-        if all(_is_no_rival(other, closest) for other in others):
+        if all(_is_no_rival(other, closest) for other in others) and not self._may_need_removed_key(closest):
             return closest
         selected = self._by_asking(by_distance)
-        if selected.value == self.stored or self.is_refused:
+        if selected.value == self.stored or not self._depends_on_validator(selected):
             return selected
-        if self._depends_on_validator(selected):
-            undecided = self._without_renaming(selected)
-            undecided.key_use.is_undecided = True
-            return undecided
-        return selected
+        undecided = self._without_renaming(selected)
+        undecided.key_use.is_undecided = True
+        return undecided
 
     def _depends_on_validator(self, selected: UnionMember) -> bool:
         """Whether renaming for ``selected`` may be wrong, depending on what a validator reads or refuses."""
+        if self.has_discriminator and self._selected_for(self.stored) in (selected, None):
+            return False
         others = [other for other in self.members if other is not selected]
-        if any(_validator_may_read(other, selected) for other in others):
+        readers = [other for other in others if _validator_may_read(other, selected)]
+        if self.is_refused:  # the refusal may concern another value, and one of the readers may have written this one
+            return not all(selected.key_use.knows_more_than(reader.key_use) for reader in readers)
+        if readers or self._may_need_removed_key(selected):
             return True
         if selected.key_use.has_validator and any(_is_changed_for(other, selected) for other in others):
             return True
@@ -76,6 +80,13 @@ class MemberSelection(NamedTuple):
         if not self._is_selected(selected):
             return True
         return any(_may_replace(other, selected) for other in others)
+
+    def _may_need_removed_key(self, member: UnionMember) -> bool:
+        """Whether an enclosing validator may make ``member`` win by a key that holds only a default."""
+        if not self.is_inside_validator or not member.key_use.removes_keys():
+            return False
+        has_rival = any(other.is_possible for other in self.members if other is not member)
+        return has_rival and not member.key_use.changes_values()
 
     def _by_asking(self, by_distance: list[UnionMember]) -> UnionMember:
         original = self._selected_for(self.stored)
@@ -172,7 +183,7 @@ def _is_changed_for(other: UnionMember, selected: UnionMember) -> bool:
     theirs = other.key_use
     if not other.is_possible or theirs.has_forbidden_key:
         return False
-    if other.value == selected.value:
+    if other.value == selected.value or (theirs.has_wrong_tag and not ours.has_conflict):
         return False
     return theirs.checks_extras or ours.fills_default_of(theirs) or ours.removes_key_of(theirs)
 

@@ -120,7 +120,7 @@ def test_a_union_that_a_validator_may_decide_is_read_as_stored_with_one_warning(
     for _ in range(2):
         assert read({"event": {"id": 1, "Cups": 5}}, envelope).event.text == "5"
     (warning,) = caplog.messages
-    assert f"a field in {envelope!r} may get its default" in warning
+    assert f"a union in {envelope!r} may give another member" in warning
 
 
 @pytest.mark.parametrize("extra", ["allow", "forbid"])
@@ -141,17 +141,63 @@ def test_a_key_that_a_validator_needs_is_not_removed(extra):
     assert (type(event), event.cups) == (Counted, 5)
 
 
-def test_a_discriminator_decides_beside_any_validator(caplog):
-    class Opened(Remark):
+@pytest.mark.parametrize("discriminator", ["tag", None])
+def test_a_tag_decides_beside_any_validator(discriminator, caplog):
+    class Opened(Remark, extra="allow"):
         tag: Literal["opened"]
 
     class Closed(Order):
         tag: Literal["closed"]
+        id: Annotated[int, pydantic.AfterValidator(abs)]
 
-    union = Annotated[Opened | Closed, Field(discriminator="tag")]
+    union = Annotated[Opened | Closed, Field(discriminator=discriminator)]
     value = envelope_of(union)(event=Closed(tag="closed", id=1, cups=5))
     assert read_back(value) == value
     assert caplog.messages == []
+
+
+def test_a_discriminator_function_decides_beside_any_validator():
+    members = Annotated[Remark, pydantic.Tag("remark")] | Annotated[Order, pydantic.Tag("order")]
+    value = envelope_of(Annotated[members, pydantic.Discriminator(lambda _: "order")])(event=Order(id=1, cups=5))
+    assert read_back(value) == value
+
+
+def test_a_private_attribute_is_no_validator():
+    class Cached(Order):
+        _price: int = 0
+
+    class Unknown(BaseModel, extra="allow"):
+        pass
+
+    value = envelope_of(Cached | Unknown)(event=Cached(id=1, cups=5))
+    assert read_back(value) == value
+
+
+def test_a_refused_value_does_not_change_the_member_of_its_neighbour():
+    class Legacy(BaseModel):
+        number: int = Field(serialization_alias="id")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def from_written_key(cls, given):
+            return {"number": given.get("id")}
+
+    class Tip(BaseModel):
+        amount: int = Field(serialization_alias="Amount")
+
+    events = read({"event": [{"id": 1}, {"Amount": 2}]}, envelope_of(list[Payment | Legacy | Tip])).event
+    assert [type(event) for event in events] == [Legacy, Tip]
+
+
+def test_a_key_that_holds_a_default_stays_for_an_enclosing_validator():
+    class Place(BaseModel):
+        city: str = "Hefei"
+
+    class Note(BaseModel, extra="forbid"):
+        note: Annotated[str, pydantic.BeforeValidator(str.strip)] = Field("", serialization_alias="Note")
+
+    lower_keys = pydantic.BeforeValidator(lambda given: {key.lower(): value for key, value in given.items()})
+    assert read({"event": {"Note": ""}}, envelope_of(Annotated[Place | Note, lower_keys])).event == Note()
 
 
 def test_a_value_that_a_validator_converts_stays_with_its_member():
@@ -316,13 +362,15 @@ def test_a_refused_value_is_not_renamed_if_another_member_would_then_get_it():
         read_back(envelope_of(Sms | Email)(event=Email(body="hi")))
 
 
-def test_a_second_refusal_does_not_hide_the_first():
+@pytest.mark.parametrize("error", [ValueError, RuntimeError])
+def test_a_second_refusal_does_not_hide_the_first(error):
     class Envelope(BaseModel):
-        id: Annotated[int, refusing_repeats(set())]
+        id: Annotated[int, refusing_repeats(set(), error)]
         event: Remark | Payment
 
-    with pytest.raises(ValueError, match=r"(?s)order_id\s+Field required.*repeated id"):
+    with pytest.raises(ValueError, match=r"order_id\s+Field required") as refusal:
         read({"id": 1, "event": {"id": 1}}, Envelope)
+    assert isinstance(refusal.value.__cause__, pydantic.ValidationError)
 
 
 def only(operator):
@@ -339,11 +387,35 @@ class Term(BaseModel):
     inner: "Annotated[Term, only('and')] | Annotated[Term, only('or')] | Annotated[Term, only('not')] | None" = None
 
 
-def test_a_recursive_union_that_validators_decide_is_not_searched_whole():
+class Node(BaseModel):
+    operator: str
+    term_id: int = Field(0, serialization_alias="termId")
+    inner: "And | Or | Not | None" = None
+
+    def __init__(self, **fields):
+        assert type(self) is Node or fields["operator"] == type(self).__name__.lower()
+        super().__init__(**fields)
+
+
+class And(Node):
+    pass
+
+
+class Or(Node):
+    pass
+
+
+class Not(Node):
+    pass
+
+
+@pytest.mark.parametrize("kind", [Term, Node])
+def test_a_recursive_union_that_validators_decide_is_not_searched_whole(kind):
     document = None
     for _ in range(25):  # 3**25 combinations
         document = {"operator": "not", "termId": 0, "inner": document}
-    assert read(document, Term) == Term.model_validate(document)
+    expected = kind.model_validate(document)
+    assert read(document, kind) == expected
 
 
 def test_a_moved_tag_does_not_fill_the_optional_field_of_another_member():
