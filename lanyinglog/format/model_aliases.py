@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_choice import position_for, position_validator
-from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_write_null
+from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_change_default, may_write_null
 from lanyinglog.format.models import MASK, to_builtins
 
 KeyPath = tuple[str | int, ...]
@@ -30,7 +30,6 @@ class AliasedField(NamedTuple):
     is_excluded: bool
     shares_written_key: bool
     """Whether another field is written under the same key, so that the value there may be that field's."""
-    validation_changes_default: bool
 
 
 class AliasMap:
@@ -45,6 +44,7 @@ class AliasMap:
         """What each object does with an unknown key: "ignore", "allow" or "forbid"."""
         self._position_validators: dict[int, Any] = {}
         self._writes_null: dict[int, bool] = {}
+        self._changes_default: dict[int, bool] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
         self._collect(schema, {})
@@ -65,6 +65,12 @@ class AliasMap:
         if key not in self._writes_null:
             self._writes_null[key] = may_write_null(field.schema, self.definitions)
         return not self._writes_null[key]
+
+    def validation_changes_default(self, field: AliasedField) -> bool:
+        key = id(field.schema)
+        if key not in self._changes_default:
+            self._changes_default[key] = may_change_default(field.schema, self.definitions)
+        return self._changes_default[key]
 
     def selected_position(self, union: Schema, value: object) -> int | None:
         """The position of the member that pydantic selects for ``value``, or `None` if it refuses the value."""
@@ -141,7 +147,6 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
             is_set_by_class=field.get("init") is False,
             is_excluded=bool(field.get("serialization_exclude")),
             shares_written_key=bool(writers[written] - {name}),
-            validation_changes_default=_may_change_default(field["schema"]),
         )
 
 
@@ -149,19 +154,6 @@ def _is_required(field: Schema, owner: Schema) -> bool:
     if field["schema"]["type"] == "default":
         return False
     return bool(field.get("required", owner.get("total", True)))  # only a `TypedDict` has these
-
-
-def _may_change_default(schema: Schema) -> bool:
-    """Whether a field has a default that a validator could convert, or that its type may refuse."""
-    if schema["type"] != "default":
-        return False
-    words = repr(schema["schema"])
-    if "'function-" in words:
-        return True
-    if "default" in schema and "'fields'" in words:  # unlike the result of a factory, this object exists already
-        if "'post_init'" in words or "'choices'" in words:
-            return True
-    return schema.get("default", ABSENT) is None and schema["schema"]["type"] != "nullable"
 
 
 def _paths_of(alias: Any) -> list[KeyPath]:

@@ -8,10 +8,20 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from lanyinglog.format.model_schemas import NO_SCHEMAS, Schema, members_of, runs_validator, validator_of
+from lanyinglog.format.model_schemas import (
+    NO_SCHEMAS,
+    OBJECTS,
+    Schema,
+    has_wrong_shape,
+    members_of,
+    parts_of,
+    runs_validator,
+    validator_of,
+)
 
 _VISITS_MAX = 64
 """How often the validators' stand-ins may get one object or array.
@@ -19,6 +29,10 @@ _VISITS_MAX = 64
 In a recursive union the real validators may be what keeps pydantic from trying every combination of members.
 """
 _HOOKS = ("post_init", "custom_init", "generic_origin", "default_factory", "default_factory_takes_data")
+
+
+class SearchTooLongError(RecursionError):
+    """Unlike a `ValueError`, it ends pydantic's search."""
 
 
 class _Instance:
@@ -33,7 +47,7 @@ class _Visits:
         visits = self._by_id.setdefault(id(value), [])
         visits.append(value)
         if len(visits) > _VISITS_MAX:
-            raise RuntimeError("too many visits")  # unlike a `ValueError`, this ends pydantic's search
+            raise SearchTooLongError
 
 
 def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
@@ -47,37 +61,19 @@ def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
 
 
 def position_for(value: object, validator: Any) -> int | None:
-    """The selected member's position among `members_of`. `None` if pydantic refuses, or searches for too long."""
+    """The selected member's position among `members_of`. `None` if pydantic refuses the value."""
     try:
         return int(validator.validate_json(json.dumps(value), context=_Visits()))
+    except SearchTooLongError:
+        raise
     except Exception:  # a discriminator function may fail in any way on another member's value
         return None
 
 
 def _definitions_used_by(schema: Schema, definitions: dict[str, Schema]) -> dict[str, Schema]:
     """A large type has many unions, and each would otherwise compile all of its models."""
-    used: dict[str, Schema] = {}
-    pending = list(_references_in(schema))
-    while pending:
-        reference = pending.pop()
-        if reference not in used:
-            used[reference] = definitions[reference]
-            pending.extend(_references_in(used[reference]))
-    return used
-
-
-def _references_in(part: object) -> Iterator[str]:
-    if isinstance(part, list | tuple):
-        for child in part:
-            yield from _references_in(child)
-    elif not isinstance(part, dict):
-        return
-    elif not isinstance(part.get("type"), str):  # fields by their names
-        yield from _references_in(list(part.values()))
-    elif part["type"] == "definition-ref":
-        yield part["schema_ref"]
-    else:
-        yield from _references_in([child for key, child in part.items() if key not in NO_SCHEMAS])
+    references = [part["schema_ref"] for part in parts_of(schema, definitions) if part["type"] == "definition-ref"]
+    return {reference: definitions[reference] for reference in references}
 
 
 def _giving(result: int, schema: Schema) -> Any:
@@ -100,9 +96,8 @@ def _without_code(part: Any) -> Any:
 def _replacements(schema: Schema, copy: Schema) -> Schema:
     """The entries that take the place of the application's code. They accept what that code may accept."""
     kind = schema["type"]
-    converting = {"type": "function-wrap", "function": {"type": "with-info", "function": _validate_objects}}
     if schema.get("custom_init"):
-        return {"cls": _Instance, "schema": converting | {"schema": copy["schema"]}}
+        return {"cls": _Instance, "schema": _converting(copy["schema"])}
     if kind in ("model", "dataclass"):
         return {"cls": _Instance}
     if "default_factory" in schema:
@@ -114,7 +109,7 @@ def _replacements(schema: Schema, copy: Schema) -> Schema:
     if not runs_validator(schema):
         return {}
     if kind in ("function-before", "function-wrap"):
-        return converting
+        return _converting(copy["schema"])
     accepting = {"type": "no-info", "function": _unchanged}
     if kind == "enum":
         return {"type": "function-plain", "function": accepting}
@@ -125,13 +120,21 @@ def _unchanged(value: object) -> object:
     return value
 
 
-def _validate_objects(value: object, validate: Callable[[object], object], info: Any) -> object:
-    """A validator may convert any value. For an object, `MemberSelection` takes that into account."""
+def _converting(inner: Schema) -> Schema:
+    """Stands for a validator that may convert its input."""
+    target = inner
+    while target["type"] in ("function-wrap", "function-after"):
+        target = target["schema"]
+    function = {"type": "with-info", "function": partial(_convert, target)}
+    return {"type": "function-wrap", "function": function, "schema": inner}
+
+
+def _convert(target: Schema, value: object, validate: Callable[[object], object], info: Any) -> object:
     if isinstance(value, dict | list):
         info.context.count(value)
     try:
         return validate(value)
     except ValueError:
-        if isinstance(value, dict):
-            raise
+        if isinstance(value, dict) or target["type"] in OBJECTS or has_wrong_shape(value, target):
+            raise  # `MemberSelection` takes into account that a validator may repair this
         return value

@@ -198,8 +198,8 @@ def _decode_pydantic(name: str, validate: Decode, aliases: AliasMap, payload: by
             raise
         try:
             value = validate(rename(aliases, payload, is_refused=True).payload)
-        except Exception:  # it may only say that a validator has seen the payload before
-            raise refusal from None
+        except Exception as failure:  # it may only say that a validator has seen the payload before
+            raise refusal from failure
     _warn_of_undecided_union(name)
     return value
 

@@ -111,6 +111,12 @@ class KeyUse:
     def fills_default_of(self, other: KeyUse) -> bool:
         return not other.defaulted.isdisjoint(_sources_by_target(self.moves))
 
+    def changes_reading_of(self, other: KeyUse) -> bool:
+        """Whether the moves would change what ``other`` makes of the value."""
+        if other.has_forbidden_key:  # it refuses the value as it is stored
+            return False
+        return other.checks_extras or self.fills_default_of(other) or self.removes_key_of(other)
+
     def replaces_moved_misfit_of(self, other: KeyUse) -> bool:
         """Whether the moves fill a field of ``other`` from another key than its own, whose value does not fit."""
         theirs = _sources_by_target(move for move in other.moves if move.has_conflict)

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_aliases import ABSENT, AliasedField, AliasMap, KeyPath, is_default
+from lanyinglog.format.model_choice import SearchTooLongError
 from lanyinglog.format.model_key_use import KeyUse, Move, StoredKey
 from lanyinglog.format.model_schemas import (
     INNER_SCHEMAS,
@@ -62,6 +63,8 @@ def rename(aliases: AliasMap, payload: bytes, *, takes_names: bool = True, is_re
     try:
         document = json.loads(payload)
         renamed = renaming.walk(document, aliases.schema).value
+    except SearchTooLongError:
+        return RenamedPayload(payload, is_undecided=True)
     except RecursionError:  # pydantic reads deeper documents than the walk, and released programs rely on that
         return RenamedPayload(payload)
     if renamed != document:
@@ -253,9 +256,10 @@ class Renaming:
                 continue
             target = min(field.read, key=len)
             leads_into_another_field = len(target) > 1 and target[0] in given
-            if field.validation_changes_default and _is_masked(renamed.value):  # a mask must not become a secret
+            changes_default = self.aliases.validation_changes_default(field)
+            if changes_default and _is_masked(renamed.value):  # a mask must not become a secret
                 continue
-            if field.validation_changes_default or leads_into_another_field:
+            if changes_default or leads_into_another_field:
                 if is_default(stored, field.schema):  # pydantic does not validate a default
                     continue
             moved.append((target, renamed.value))

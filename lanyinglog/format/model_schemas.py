@@ -117,6 +117,45 @@ def computed_keys(schema: Schema) -> set[str]:
     return keys
 
 
+def parts_of(schema: Schema, definitions: dict[str, Schema]) -> Iterator[Schema]:
+    """``schema`` and each schema in it, once. A chain of references can be longer than Python's recursion limit."""
+    visited = set()
+    pending: list[object] = [schema]
+    while pending:
+        part = pending.pop()
+        if id(part) in visited:
+            continue
+        visited.add(id(part))
+        if isinstance(part, list | tuple):
+            pending.extend(part)
+        elif not isinstance(part, dict):
+            continue
+        elif not isinstance(part.get("type"), str):  # fields by their names
+            pending.extend(part.values())
+        else:
+            yield part
+            pending.extend(child for key, child in part.items() if key not in NO_SCHEMAS)
+            if part["type"] == "definition-ref":
+                pending.append(definitions[part["schema_ref"]])
+
+
+def may_change_default(field: Schema, definitions: dict[str, Schema]) -> bool:
+    """Whether validation may convert or refuse the written form of a field's default."""
+    if field["type"] != "default":
+        return False
+    if "default" in field and field["default"] is None and field["schema"]["type"] != "nullable":
+        return True
+    parts = list(parts_of(field["schema"], definitions))
+    if any(map(_has_function, parts)):
+        return True
+    has_union = any("choices" in part for part in parts)
+    return has_union and any(part["type"] in OBJECTS for part in parts)  # it may come back as another member
+
+
+def _has_function(schema: Schema) -> bool:
+    return schema["type"] in _VALIDATORS or runs_validator(schema) or "function" in schema.get("serialization", ())
+
+
 def validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
     return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions))
 

@@ -54,7 +54,7 @@ class MemberSelection(NamedTuple):
         closest, *others = by_distance
         if closest.value == self.stored:
             return closest
-        if all(_is_no_rival(other, closest) for other in others) and not self._may_need_removed_key(closest):
+        if all(_is_no_rival(other, closest) for other in others) and not self._depends_on_enclosing_validator(closest):
             return closest
         selected = self._by_asking(by_distance)
         if selected.value == self.stored or not self._depends_on_validator(selected):
@@ -65,13 +65,13 @@ class MemberSelection(NamedTuple):
 
     def _depends_on_validator(self, selected: UnionMember) -> bool:
         """Whether renaming for ``selected`` may be wrong, depending on what a validator reads or refuses."""
-        if self.has_discriminator and self._selected_for(self.stored) in (selected, None):
+        if self._is_named_by_discriminator(selected):
             return False
         others = [other for other in self.members if other is not selected]
         readers = [other for other in others if _validator_may_read(other, selected)]
-        if self.is_refused:  # the refusal may concern another value, and one of the readers may have written this one
-            return not all(selected.key_use.knows_more_than(reader.key_use) for reader in readers)
-        if readers or self._may_need_removed_key(selected):
+        if self.is_refused:  # the refusal may concern another value than this one
+            return any(_may_have_written(reader, selected) for reader in readers)
+        if readers or self._depends_on_enclosing_validator(selected):
             return True
         if selected.key_use.has_validator and any(_is_changed_for(other, selected) for other in others):
             return True
@@ -81,12 +81,24 @@ class MemberSelection(NamedTuple):
             return True
         return any(_may_replace(other, selected) for other in others)
 
-    def _may_need_removed_key(self, member: UnionMember) -> bool:
-        """Whether an enclosing validator may make ``member`` win by a key that holds only a default."""
-        if not self.is_inside_validator or not member.key_use.removes_keys():
+    def _is_named_by_discriminator(self, member: UnionMember) -> bool:
+        if not self.has_discriminator:
             return False
-        has_rival = any(other.is_possible for other in self.members if other is not member)
-        return has_rival and not member.key_use.changes_values()
+        named = self._selected_for(self.stored)
+        if named is None:
+            return not self.is_inside_validator  # an enclosing validator may supply another tag
+        return named is member
+
+    def _depends_on_enclosing_validator(self, member: UnionMember) -> bool:
+        if not self.is_inside_validator:
+            return False
+        ours = member.key_use
+        others = [other for other in self.members if other is not member]
+        if ours.has_wrong_tag:  # it may send an unknown tag to any member
+            return any(ours.changes_reading_of(other.key_use) for other in others if other.value != member.value)
+        if ours.removes_keys() and not ours.changes_values():  # it may let ``member`` win by the key of a default
+            return any(other.is_possible for other in others)
+        return False
 
     def _by_asking(self, by_distance: list[UnionMember]) -> UnionMember:
         original = self._selected_for(self.stored)
@@ -177,15 +189,22 @@ def _validator_may_read(other: UnionMember, selected: UnionMember) -> bool:
     return True
 
 
+def _may_have_written(other: UnionMember, selected: UnionMember) -> bool:
+    theirs = other.key_use
+    if theirs.has_conflict or theirs.missing:
+        return False
+    return not selected.key_use.knows_more_than(theirs)
+
+
 def _is_changed_for(other: UnionMember, selected: UnionMember) -> bool:
     """Whether ``other`` would read something else after renaming, if a validator refuses ``selected``."""
     ours = selected.key_use
     theirs = other.key_use
-    if not other.is_possible or theirs.has_forbidden_key:
+    if not other.is_possible:
         return False
     if other.value == selected.value or (theirs.has_wrong_tag and not ours.has_conflict):
         return False
-    return theirs.checks_extras or ours.fills_default_of(theirs) or ours.removes_key_of(theirs)
+    return ours.changes_reading_of(theirs)
 
 
 def _may_replace(other: UnionMember, selected: UnionMember) -> bool:

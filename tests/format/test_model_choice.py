@@ -162,6 +162,61 @@ def test_a_discriminator_function_decides_beside_any_validator():
     assert read_back(value) == value
 
 
+@pytest.mark.parametrize("tag", [{}, {"tag": "new"}])
+def test_an_enclosing_validator_may_supply_another_tag(tag):
+    class Known(Order):
+        tag: Literal["known"] = "known"
+
+        def model_post_init(self, context):
+            assert self.cups > 0
+
+    class Other(BaseModel, extra="allow"):
+        tag: Literal["other"] = "other"
+
+    union = Annotated[Known | Other, Field(discriminator="tag")]
+    envelope = envelope_of(Annotated[union, pydantic.BeforeValidator(lambda given: given | {"tag": "other"})])
+    assert read({"event": {"id": 1, "Cups": 5} | tag}, envelope).event == Other(id=1, Cups=5)
+
+
+class Constructed(BaseModel):
+    text: str
+
+    def __init__(self, **fields):
+        super().__init__(**fields)
+
+
+@pytest.mark.parametrize("other", [Remark, Constructed, Annotated[str, pydantic.BeforeValidator(lambda text: text)]])
+@pytest.mark.parametrize(("kind", "event"), [(Payment, {"order_id": 1}), (list[Payment], [{"order_id": 1}])])
+def test_a_required_field_is_renamed_beside_a_validator_that_may_convert(kind, event, other):
+    value = envelope_of(other | kind)(event=event)
+    assert read_back(value) == value
+
+
+class Price(BaseModel):
+    cents: int = 5
+
+    def model_post_init(self, context):
+        self.cents *= 100
+
+
+class Retry(BaseModel):
+    count: int = 3
+
+
+class Off(BaseModel):
+    pass
+
+
+@pytest.mark.parametrize("names", [["first"], ["first", "second"]])
+@pytest.mark.parametrize("has_factory", [False, True])
+@pytest.mark.parametrize(("kind", "new_default"), [(Price, Price), (Retry | Off, Off)])
+def test_a_default_comes_back_although_validation_would_change_it(kind, new_default, has_factory, names):
+    default = {"default_factory": new_default} if has_factory else {"default": new_default()}
+    fields = {name: (kind, Field(**default, serialization_alias=name.title())) for name in names}
+    value = pydantic.create_model("Settings", **fields)()
+    assert read_back(value) == value
+
+
 def test_a_private_attribute_is_no_validator():
     class Cached(Order):
         _price: int = 0
