@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_choice import position_for, position_validator
-from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_change_default, may_write_null
-from lanyinglog.format.models import MASK, to_builtins
+from lanyinglog.format.model_defaults import is_default, is_same_json, may_change_default, written_default
+from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_write_null
 
 KeyPath = tuple[str | int, ...]
-ABSENT = object()
 
 
 class AliasedField(NamedTuple):
@@ -30,6 +27,7 @@ class AliasedField(NamedTuple):
     is_excluded: bool
     shares_written_key: bool
     """Whether another field is written under the same key, so that the value there may be that field's."""
+    config: Schema
 
 
 class AliasMap:
@@ -45,6 +43,7 @@ class AliasMap:
         self._position_validators: dict[int, Any] = {}
         self._writes_null: dict[int, bool] = {}
         self._changes_default: dict[int, bool] = {}
+        self._written_defaults: dict[int, object] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
         self._collect(schema, {})
@@ -69,15 +68,22 @@ class AliasMap:
     def validation_changes_default(self, field: AliasedField) -> bool:
         key = id(field.schema)
         if key not in self._changes_default:
-            self._changes_default[key] = may_change_default(field.schema, self.definitions)
+            self._changes_default[key] = may_change_default(field.schema, field.config, self.definitions)
         return self._changes_default[key]
+
+    def is_written_default(self, stored: object, field: AliasedField) -> bool:
+        key = id(field.schema)
+        if key not in self._written_defaults:
+            self._written_defaults[key] = written_default(field.schema, self.definitions)
+        return is_same_json(stored, self._written_defaults[key]) or is_default(stored, field.schema)
 
     def selected_position(self, union: Schema, value: object) -> int | None:
         """The position of the member that pydantic selects for ``value``, or `None` if it refuses the value."""
         if id(union) not in self._position_validators:
-            self._position_validators[id(union)] = None
+            built = None
             with suppress(Exception):  # a type's own schema may not build as a copy, which must not fail the read
-                self._position_validators[id(union)] = position_validator(union, self.definitions)
+                built = position_validator(union, self.definitions)
+            self._position_validators[id(union)] = built  # only now, because another thread may read it
         validator = self._position_validators[id(union)]
         if validator is None:
             return None
@@ -147,6 +153,7 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
             is_set_by_class=field.get("init") is False,
             is_excluded=bool(field.get("serialization_exclude")),
             shares_written_key=bool(writers[written] - {name}),
+            config=config,
         )
 
 
@@ -164,28 +171,3 @@ def _paths_of(alias: Any) -> list[KeyPath]:
     if isinstance(alias[0], list):
         return [tuple(path) for path in alias]
     return [tuple(alias)]
-
-
-def _constant_default(schema: Schema) -> object:
-    """What pydantic gives an absent field, or `ABSENT` unless that is always written the same."""
-    factory = schema.get("default_factory")
-    if factory is None:
-        return schema.get("default", ABSENT)
-    with suppress(Exception):  # it may need arguments, or the writer's environment
-        default = factory()
-        if default == factory():
-            return default
-        if MASK.decode() in str(to_builtins(default, is_published=False)):  # all secrets are written as the same mask
-            return default
-    return ABSENT
-
-
-def is_default(value: object, schema: Schema) -> bool:
-    default = _constant_default(schema)
-    # The model's own spelling of bytes and durations depends on its settings, so both libraries' are tried.
-    for write in (partial(to_builtins, is_published=False), sys.modules["pydantic_core"].to_jsonable_python):
-        with suppress(TypeError, ValueError):  # it has no default, or this library can't write it
-            written = json.loads(json.dumps(write(default)))
-            if written == value and isinstance(written, bool) == isinstance(value, bool):
-                return True
-    return False

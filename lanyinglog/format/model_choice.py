@@ -16,9 +16,9 @@ from lanyinglog.format.model_schemas import (
     NO_SCHEMAS,
     OBJECTS,
     Schema,
+    definitions_used_by,
     has_wrong_shape,
     members_of,
-    parts_of,
     runs_validator,
     validator_of,
 )
@@ -57,7 +57,7 @@ def position_validator(union: Schema, definitions: dict[str, Schema]) -> Any:
         choices = [_giving(position, _without_code(member)) for position, member in enumerate(members_of(union))]
     copy = union | {"choices": choices}
     copy.pop("ref", None)  # a recursive member must still refer to the real union
-    return validator_of(copy, _without_code(_definitions_used_by(copy, definitions)))
+    return validator_of(copy, _without_code(definitions_used_by(copy, definitions)))
 
 
 def position_for(value: object, validator: Any) -> int | None:
@@ -68,12 +68,6 @@ def position_for(value: object, validator: Any) -> int | None:
         raise
     except Exception:  # a discriminator function may fail in any way on another member's value
         return None
-
-
-def _definitions_used_by(schema: Schema, definitions: dict[str, Schema]) -> dict[str, Schema]:
-    """A large type has many unions, and each would otherwise compile all of its models."""
-    references = [part["schema_ref"] for part in parts_of(schema, definitions) if part["type"] == "definition-ref"]
-    return {reference: definitions[reference] for reference in references}
 
 
 def _giving(result: int, schema: Schema) -> Any:

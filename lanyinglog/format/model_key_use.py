@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_aliases import ABSENT, AliasedField, is_default
+from lanyinglog.format.model_aliases import AliasedField
+from lanyinglog.format.model_defaults import ABSENT, is_default
 
 _Place = tuple[int, str]
 """The id of a JSON object, and one of its keys."""
@@ -60,6 +61,8 @@ class KeyUse:
     """Whether an object would keep or refuse a further key."""
     has_validator: bool = False
     """Whether the application's code may refuse the value."""
+    has_serializer: bool = False
+    """Whether one of ``functions`` may write other keys than the fields have."""
     has_conflict: bool = False
     """Whether a tag or a shape is wrong, also if a validator may repair that."""
     has_wrong_tag: bool = False
@@ -78,6 +81,7 @@ class KeyUse:
         self.has_forbidden_key |= inner.has_forbidden_key
         self.checks_extras |= inner.checks_extras
         self.has_validator |= inner.has_validator
+        self.has_serializer |= inner.has_serializer
         self.has_conflict |= inner.has_conflict
         self.has_wrong_tag |= inner.has_wrong_tag
         self.is_undecided |= inner.is_undecided

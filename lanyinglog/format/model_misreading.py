@@ -20,7 +20,8 @@ from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Any
 
-from lanyinglog.format.model_aliases import AliasMap, is_default
+from lanyinglog.format.model_aliases import AliasMap
+from lanyinglog.format.model_defaults import is_default
 from lanyinglog.format.model_delegates import Decode
 from lanyinglog.format.model_distance import StoredDocument, side_by_side
 from lanyinglog.format.model_rewriting import AliasedValue, aliased_values, under_names, with_decimals_as_text

@@ -15,8 +15,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_aliases import ABSENT, AliasedField, AliasMap, KeyPath, is_default
+from lanyinglog.format.model_aliases import AliasedField, AliasMap, KeyPath
 from lanyinglog.format.model_choice import SearchTooLongError
+from lanyinglog.format.model_defaults import ABSENT
 from lanyinglog.format.model_key_use import KeyUse, Move, StoredKey
 from lanyinglog.format.model_schemas import (
     INNER_SCHEMAS,
@@ -25,6 +26,8 @@ from lanyinglog.format.model_schemas import (
     Schema,
     computed_keys,
     functions_with_own_keys,
+    has_function,
+    has_serializer,
     has_wrong_shape,
     is_tag,
     may_repair_input,
@@ -133,6 +136,7 @@ class Renaming:
         if not isinstance(value, dict) and renamed == Renamed(value, 0):  # nothing in it is moved, or needs repair
             return renamed
         self._key_use.functions |= functions
+        self._key_use.has_serializer |= has_serializer(wrapper)
         if len(self._key_use.unknown) > unknown_before:
             self._key_use.functions_with_unknown_keys |= functions
         return renamed
@@ -256,17 +260,22 @@ class Renaming:
                 continue
             target = min(field.read, key=len)
             leads_into_another_field = len(target) > 1 and target[0] in given
-            changes_default = self.aliases.validation_changes_default(field)
-            if changes_default and _is_masked(renamed.value):  # a mask must not become a secret
+            if self._is_mask_beside_default(renamed.value, field):
                 continue
-            if changes_default or leads_into_another_field:
-                if is_default(stored, field.schema):  # pydantic does not validate a default
+            if leads_into_another_field or self.aliases.validation_changes_default(field):
+                if self.aliases.is_written_default(stored, field):  # pydantic does not validate a default
                     continue
             moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):
             if value_at(result, target) in (ABSENT, None):  # a path may lead into the value of another field
                 result = with_value(result, target, value)
         return Renamed(result, distance)
+
+    def _is_mask_beside_default(self, value: object, field: AliasedField) -> bool:
+        """A mask must not become a secret. pydantic reads a secret with a function."""
+        if field.schema["type"] != "default" or not _is_masked(value):
+            return False
+        return has_function(field.schema, self.aliases.definitions)
 
     def _distance_without_source(self, given: dict[str, Any], field: AliasedField) -> int:
         if not field.is_required:

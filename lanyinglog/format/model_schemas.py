@@ -104,7 +104,7 @@ def functions_with_own_keys(schema: Schema) -> set[int]:
         functions.append(schema["function"]["function"])
     if schema.get("custom_init"):
         functions.append(schema["cls"].__init__)
-    if "function" in schema.get("serialization", ()):
+    if has_serializer(schema):
         functions.append(schema["serialization"]["function"])
     return {id(getattr(function, "__func__", function)) for function in functions}  # each subclass binds a method anew
 
@@ -139,25 +139,34 @@ def parts_of(schema: Schema, definitions: dict[str, Schema]) -> Iterator[Schema]
                 pending.append(definitions[part["schema_ref"]])
 
 
-def may_change_default(field: Schema, definitions: dict[str, Schema]) -> bool:
-    """Whether validation may convert or refuse the written form of a field's default."""
-    if field["type"] != "default":
-        return False
-    if "default" in field and field["default"] is None and field["schema"]["type"] != "nullable":
-        return True
-    parts = list(parts_of(field["schema"], definitions))
-    if any(map(_has_function, parts)):
-        return True
-    has_union = any("choices" in part for part in parts)
-    return has_union and any(part["type"] in OBJECTS for part in parts)  # it may come back as another member
+def definitions_used_by(schema: Schema, definitions: dict[str, Schema]) -> dict[str, Schema]:
+    """A large type has many parts, and each would otherwise compile all of its models."""
+    references = [part["schema_ref"] for part in parts_of(schema, definitions) if part["type"] == "definition-ref"]
+    return {reference: definitions[reference] for reference in references}
 
 
-def _has_function(schema: Schema) -> bool:
-    return schema["type"] in _VALIDATORS or runs_validator(schema) or "function" in schema.get("serialization", ())
+def has_function(schema: Schema, definitions: dict[str, Schema]) -> bool:
+    """Whether a type has a validator or a serializer, at any depth."""
+    for part in parts_of(schema, definitions):
+        if part["type"] in _VALIDATORS or runs_validator(part) or has_serializer(part):
+            return True
+    return False
 
 
-def validator_of(part: Schema, definitions: dict[str, Schema]) -> Any:
-    return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions))
+def has_serializer(schema: Schema) -> bool:
+    return "function" in schema.get("serialization", ())
+
+
+def validator_of(part: Schema, definitions: dict[str, Schema], config: Schema | None = None) -> Any:
+    return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions), config)
+
+
+def written_by_field(value: object, schema: Schema, definitions: dict[str, Schema]) -> object:
+    """pydantic calls a `field_serializer` only for a field of an object."""
+    core = sys.modules["pydantic_core"]
+    owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
+    serializer = core.SchemaSerializer(_with_definitions(owner, definitions))
+    return serializer.to_python({"field": value}, mode="json", by_alias=True, warnings=False)["field"]
 
 
 def _with_definitions(part: Schema, definitions: dict[str, Schema]) -> Schema:
@@ -169,14 +178,9 @@ def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
     """Whether the type allows None, or has a validator and a serializer that store another value as null."""
     if _allows_none(schema, definitions):
         return True
-    core = sys.modules["pydantic_core"]
     with suppress(Exception):  # a validator that does not expect null may fail in any way
         value = validator_of(schema, definitions).validate_json("null")
-        # pydantic calls a `field_serializer` only for a field of an object.
-        owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
-        serializer = core.SchemaSerializer(_with_definitions(owner, definitions))
-        written = serializer.to_python({"field": value}, mode="json", warnings=False)
-        return written["field"] is None
+        return written_by_field(value, schema, definitions) is None
     return False
 
 

@@ -82,20 +82,18 @@ class MemberSelection(NamedTuple):
         return any(_may_replace(other, selected) for other in others)
 
     def _is_named_by_discriminator(self, member: UnionMember) -> bool:
-        if not self.has_discriminator:
+        if not self.has_discriminator or self._depends_on_enclosing_validator(member):
             return False
-        named = self._selected_for(self.stored)
-        if named is None:
-            return not self.is_inside_validator  # an enclosing validator may supply another tag
-        return named is member
+        return self._selected_for(self.stored) in (member, None)
 
     def _depends_on_enclosing_validator(self, member: UnionMember) -> bool:
         if not self.is_inside_validator:
             return False
         ours = member.key_use
         others = [other for other in self.members if other is not member]
-        if ours.has_wrong_tag:  # it may send an unknown tag to any member
-            return any(ours.changes_reading_of(other.key_use) for other in others if other.value != member.value)
+        if self.has_discriminator or ours.has_wrong_tag:  # it may set the tag of any member
+            if any(_is_changed_under_own_tag(other, member) for other in others):
+                return True
         if ours.removes_keys() and not ours.changes_values():  # it may let ``member`` win by the key of a default
             return any(other.is_possible for other in others)
         return False
@@ -191,6 +189,8 @@ def _validator_may_read(other: UnionMember, selected: UnionMember) -> bool:
 
 def _may_have_written(other: UnionMember, selected: UnionMember) -> bool:
     theirs = other.key_use
+    if theirs.has_serializer:
+        return True
     if theirs.has_conflict or theirs.missing:
         return False
     return not selected.key_use.knows_more_than(theirs)
@@ -204,6 +204,16 @@ def _is_changed_for(other: UnionMember, selected: UnionMember) -> bool:
         return False
     if other.value == selected.value or (theirs.has_wrong_tag and not ours.has_conflict):
         return False
+    return ours.changes_reading_of(theirs)
+
+
+def _is_changed_under_own_tag(other: UnionMember, selected: UnionMember) -> bool:
+    ours = selected.key_use
+    theirs = other.key_use
+    if other.value == selected.value:
+        return False
+    if theirs.functions and ours.removes_keys():
+        return True
     return ours.changes_reading_of(theirs)
 
 

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+from datetime import timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Literal, NamedTuple
@@ -11,6 +12,7 @@ import pytest
 from pydantic import BaseModel, Field
 from pydantic_core import PydanticCustomError
 
+from lanyinglog.format import model_aliases
 from lanyinglog.format.content import as_json, encode_payload
 
 
@@ -162,13 +164,10 @@ def test_a_discriminator_function_decides_beside_any_validator():
     assert read_back(value) == value
 
 
-@pytest.mark.parametrize("tag", [{}, {"tag": "new"}])
+@pytest.mark.parametrize("tag", [{}, {"tag": "new"}, {"tag": "known"}])
 def test_an_enclosing_validator_may_supply_another_tag(tag):
     class Known(Order):
         tag: Literal["known"] = "known"
-
-        def model_post_init(self, context):
-            assert self.cups > 0
 
     class Other(BaseModel, extra="allow"):
         tag: Literal["other"] = "other"
@@ -215,6 +214,75 @@ def test_a_default_comes_back_although_validation_would_change_it(kind, new_defa
     fields = {name: (kind, Field(**default, serialization_alias=name.title())) for name in names}
     value = pydantic.create_model("Settings", **fields)()
     assert read_back(value) == value
+
+
+class Colour(Enum):
+    RED = "red"
+
+
+class LongRetry(Retry):
+    delay: int = 9
+
+
+@pytest.mark.parametrize(
+    ("kind", "default"),
+    [
+        (Colour | str, Colour.RED),
+        (Retry, LongRetry()),
+        (str, ", "),
+        (list[str], ()),
+        (Decimal, 0.1),
+        (Annotated[timedelta, pydantic.PlainSerializer(lambda span: span.seconds * 1000)], timedelta(seconds=30)),
+    ],
+)
+def test_a_default_comes_back_although_its_type_would_convert_it(kind, default):
+    class Settings(BaseModel, str_strip_whitespace=True):
+        setting: kind = Field(default, serialization_alias="Setting")
+
+    assert repr(read({"Setting": stored_form(Settings())}, Settings)) == repr(Settings())
+
+
+def test_a_default_comes_back_although_a_method_writes_it_in_another_unit():
+    class Job(BaseModel):
+        timeout: timedelta = Field(timedelta(seconds=30), serialization_alias="timeoutMs")
+
+        @pydantic.field_serializer("timeout")
+        def in_milliseconds(self, timeout):
+            return timeout.seconds * 1000
+
+    assert read_back(Job()) == Job()
+
+
+def stored_form(settings):
+    return settings.model_dump(mode="json", warnings=False)["setting"]
+
+
+def test_a_read_during_the_first_one_selects_the_same_member(monkeypatch):
+    class Open(BaseModel, extra="allow"):
+        id: int
+
+    envelope = envelope_of(Open | Order)
+    document = {"event": {"id": 1, "Cups": 5}}
+    events = []
+
+    def build_while_another_thread_reads(union, definitions):
+        monkeypatch.undo()
+        events.append(read(document, envelope).event)
+        return model_aliases.position_validator(union, definitions)
+
+    monkeypatch.setattr(model_aliases, "position_validator", build_while_another_thread_reads)
+    events.append(read(document, envelope).event)
+    assert events == [Open(id=1, Cups=5)] * 2
+
+
+def test_a_value_that_a_serializer_may_have_written_is_not_renamed_for_another_member():
+    class Legacy(Remark):
+        @pydantic.model_serializer
+        def as_id(self):
+            return {"id": int(self.text)}
+
+    with pytest.raises(ValueError, match="Field required"):
+        read_back(envelope_of(Payment | Legacy)(event=Legacy(text="1")))
 
 
 def test_a_private_attribute_is_no_validator():

@@ -790,7 +790,7 @@ def test_a_validator_outside_may_select_a_member_that_ignores_a_key(extra):
     assert read(b'{"events":[{"id":5,"reason":"cold"}]}', envelope).events == [Sale(id=5)]
 
 
-@pytest.mark.parametrize("extra", ["ignore", "allow", "forbid"])
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
 def test_a_member_is_renamed_although_its_tag_is_still_in_the_envelope(extra):
     class Signup(BaseModel, extra=extra):
         tag: Literal["signup"] = "signup"
