@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from lanyinglog.format.model_choice import position_for, position_validator
-from lanyinglog.format.model_defaults import is_default, is_same_json, may_change_default, written_default
+from lanyinglog.format.model_defaults import Default
 from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_write_null
 
 KeyPath = tuple[str | int, ...]
@@ -27,7 +27,7 @@ class AliasedField(NamedTuple):
     is_excluded: bool
     shares_written_key: bool
     """Whether another field is written under the same key, so that the value there may be that field's."""
-    config: Schema
+    default: Default | None
 
 
 class AliasMap:
@@ -42,8 +42,6 @@ class AliasMap:
         """What each object does with an unknown key: "ignore", "allow" or "forbid"."""
         self._position_validators: dict[int, Any] = {}
         self._writes_null: dict[int, bool] = {}
-        self._changes_default: dict[int, bool] = {}
-        self._written_defaults: dict[int, object] = {}
         self._unread_keys: set[bytes] = set()
         self._alias_keys: set[bytes] = set()
         self._collect(schema, {})
@@ -64,18 +62,6 @@ class AliasMap:
         if key not in self._writes_null:
             self._writes_null[key] = may_write_null(field.schema, self.definitions)
         return not self._writes_null[key]
-
-    def validation_changes_default(self, field: AliasedField) -> bool:
-        key = id(field.schema)
-        if key not in self._changes_default:
-            self._changes_default[key] = may_change_default(field.schema, field.config, self.definitions)
-        return self._changes_default[key]
-
-    def is_written_default(self, stored: object, field: AliasedField) -> bool:
-        key = id(field.schema)
-        if key not in self._written_defaults:
-            self._written_defaults[key] = written_default(field.schema, self.definitions)
-        return is_same_json(stored, self._written_defaults[key]) or is_default(stored, field.schema)
 
     def selected_position(self, union: Schema, value: object) -> int | None:
         """The position of the member that pydantic selects for ``value``, or `None` if it refuses the value."""
@@ -102,7 +88,7 @@ class AliasMap:
         if "ref" in schema:
             self.definitions[schema["ref"]] = schema
         if schema["type"] in OBJECTS:
-            fields = self.fields[id(schema)] = list(_fields_of(schema, config))
+            fields = self.fields[id(schema)] = list(_fields_of(schema, config, self.definitions))
             extra_behavior = schema.get("extra_behavior") or config.get("extra_fields_behavior")
             self.extra_behaviors[id(schema)] = extra_behavior or "ignore"
             unread = [key for field in fields for key in (field.written, field.name) if (key,) not in field.read]
@@ -128,7 +114,7 @@ def _search_terms(key: str) -> set[bytes]:
     return terms
 
 
-def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
+def _fields_of(schema: Schema, config: Schema, definitions: dict[str, Schema]) -> Iterator[AliasedField]:
     fields = schema["fields"]
     if isinstance(fields, list):
         fields = {field["name"]: field for field in fields}
@@ -144,6 +130,9 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
         if not read or config.get("validate_by_name") or config.get("populate_by_name"):
             read.append((name,))
         written = written_keys[name]
+        default = None
+        if field["schema"]["type"] == "default":
+            default = Default(field["schema"], config, definitions)
         yield AliasedField(
             name,
             written,
@@ -153,7 +142,7 @@ def _fields_of(schema: Schema, config: Schema) -> Iterator[AliasedField]:
             is_set_by_class=field.get("init") is False,
             is_excluded=bool(field.get("serialization_exclude")),
             shares_written_key=bool(writers[written] - {name}),
-            config=config,
+            default=default,
         )
 
 

@@ -217,7 +217,7 @@ def _comes_from_validator(refusal: ValueError) -> bool:
 def _warn_of_undecided_union(name: str) -> None:
     logging.getLogger("lanyinglog").warning(
         "a union in %s may give another member, or a default in place of a stored value, because a validator hides"
-        " which member is meant: give the union a discriminator, or its members' fields an alias that is also read",
+        " which member is meant: give its members' fields an alias, which is both written and read",
         name,
     )
 

@@ -1,25 +1,25 @@
 """Recognizes a field's default in a payload.
 
-pydantic validates a stored value, but no default. A stored default that validation would change is therefore not
-renamed, so that the field gets the default itself.
+pydantic validates a stored value, but no default. Where validation would change a stored default, its key is therefore
+not renamed, so that the field gets the default itself.
 """
 
 from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from copy import deepcopy
+from functools import cached_property, partial
 
 from lanyinglog.format.model_schemas import (
-    OBJECTS,
     Schema,
     definitions_used_by,
+    field_writer,
     has_function,
     has_serializer,
-    parts_of,
     validator_of,
-    written_by_field,
 )
 from lanyinglog.format.models import MASK, to_builtins
 
@@ -28,47 +28,72 @@ _EMPTY_DEFAULTS: dict[str, object] = {"nullable": None, "list": [], "dict": {}}
 """By the type of a schema, the default that validation passes to none of its inner schemas."""
 
 
-def may_change_default(field: Schema, config: Schema, definitions: dict[str, Schema]) -> bool:
-    """Whether validation may convert or refuse the written form of a field's default."""
-    if field["type"] != "default":
+class Default:
+    """The default of one field, in a model with the settings ``config``."""
+
+    def __init__(self, field: Schema, config: Schema, definitions: dict[str, Schema]) -> None:
+        self._field = field
+        self._config = config
+        self._definitions = definitions
+        self._has_serializer = has_serializer(field) or has_serializer(field["schema"])
+
+    @cached_property
+    def may_be_changed(self) -> bool:
+        """Whether validation may convert or refuse the default's written form."""
+        if self._has_serializer:
+            return True
+        if self._is_empty():
+            return "min_length" in self._field["schema"]
+        if has_function(self._field, self._definitions):
+            return True
+        default = _constant_default(self._field)
+        return default is not ABSENT and not self._survives_validation(default)
+
+    def is_written_as(self, stored: object) -> bool:
+        if "default" in self._field:
+            written = self._written_constant
+        else:  # a factory's result may change, as with the date
+            written = self._write(_constant_default(self._field))
+        if _is_same_json(stored, written):
+            return True
+        if self._has_serializer and written is not ABSENT:
+            return False
+        return "default" in self._field and is_default(stored, self._field)  # msgspec writes some types otherwise
+
+    def _is_empty(self) -> bool:
+        empty = _EMPTY_DEFAULTS.get(self._field["schema"]["type"], ABSENT)
+        if "default" not in self._field:
+            return self._field["default_factory"] is type(empty)
+        default = self._field["default"]
+        return type(default) is type(empty) and not default
+
+    def _survives_validation(self, default: object) -> bool:
+        with suppress(Exception):  # the default need not be valid, writable or comparable
+            validator = validator_of(self._field["schema"], self._used_definitions, self._config)
+            validated = validator.validate_json(json.dumps(self._write(default)))
+            if type(default) is int and type(validated) is float:  # as in `price: float = 0`
+                return bool(validated == default)
+            return type(validated) is type(default) and bool(validated == default)
         return False
-    inner = field["schema"]
-    if has_serializer(field) or has_serializer(inner):
-        return True
-    if _is_empty_default(field):
-        return False
-    if has_function(inner, definitions):
-        return True
-    if "default" in field:
-        return not _survives_validation(field["default"], inner, config, definitions)
-    # A factory may have state, so it is called only if its result may come back as another member of a union.
-    parts = list(parts_of(inner, definitions))
-    has_union = any("choices" in part for part in parts)
-    return has_union and any(part["type"] in OBJECTS for part in parts)
 
-
-def _is_empty_default(field: Schema) -> bool:
-    empty = _EMPTY_DEFAULTS.get(field["schema"]["type"], ABSENT)
-    if "default" not in field:
-        return field["default_factory"] is type(empty)
-    return type(field["default"]) is type(empty) and not field["default"]
-
-
-def _survives_validation(default: object, schema: Schema, config: Schema, definitions: dict[str, Schema]) -> bool:
-    with suppress(Exception):  # the default need not be valid, writable or comparable
-        validator = validator_of(schema, definitions_used_by(schema, definitions), config)
-        validated = validator.validate_json(sys.modules["pydantic_core"].to_json(default))
-        return type(validated) is type(default) and bool(validated == default)
-    return False
-
-
-def written_default(field: Schema, definitions: dict[str, Schema]) -> object:
-    """What a publish writes in this field for a default that has no factory, or else `ABSENT`."""
-    if "default" not in field:
+    def _write(self, default: object) -> object:
+        if default is ABSENT:
+            return ABSENT
+        with suppress(Exception):  # the serializer may need its model
+            return self._writer(deepcopy(default))  # it may also change its argument
         return ABSENT
-    with suppress(Exception):  # the serializer may need its model
-        return written_by_field(field["default"], field, definitions_used_by(field, definitions))
-    return ABSENT
+
+    @cached_property
+    def _written_constant(self) -> object:
+        return self._write(self._field["default"])
+
+    @cached_property
+    def _writer(self) -> Callable[[object], object]:
+        return field_writer(self._field, self._used_definitions, self._config)
+
+    @cached_property
+    def _used_definitions(self) -> dict[str, Schema]:
+        return definitions_used_by(self._field, self._definitions)
 
 
 def _constant_default(schema: Schema) -> object:
@@ -91,11 +116,11 @@ def is_default(value: object, schema: Schema) -> bool:
     for write in (partial(to_builtins, is_published=False), sys.modules["pydantic_core"].to_jsonable_python):
         with suppress(TypeError, ValueError):  # it has no default, or this library can't write it
             written = json.loads(json.dumps(write(default)))
-            if is_same_json(written, value):
+            if _is_same_json(written, value):
                 return True
     return False
 
 
-def is_same_json(first: object, second: object) -> bool:
+def _is_same_json(first: object, second: object) -> bool:
     """Python takes `True` for 1."""
     return first == second and isinstance(first, bool) == isinstance(second, bool)

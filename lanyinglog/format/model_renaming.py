@@ -262,8 +262,8 @@ class Renaming:
             leads_into_another_field = len(target) > 1 and target[0] in given
             if self._is_mask_beside_default(renamed.value, field):
                 continue
-            if leads_into_another_field or self.aliases.validation_changes_default(field):
-                if self.aliases.is_written_default(stored, field):  # pydantic does not validate a default
+            if field.default and (leads_into_another_field or field.default.may_be_changed):
+                if field.default.is_written_as(stored):  # pydantic does not validate a default
                     continue
             moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):
@@ -273,7 +273,7 @@ class Renaming:
 
     def _is_mask_beside_default(self, value: object, field: AliasedField) -> bool:
         """A mask must not become a secret. pydantic reads a secret with a function."""
-        if field.schema["type"] != "default" or not _is_masked(value):
+        if field.default is None or not _is_masked(value):
             return False
         return has_function(field.schema, self.aliases.definitions)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -161,12 +161,12 @@ def validator_of(part: Schema, definitions: dict[str, Schema], config: Schema | 
     return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions), config)
 
 
-def written_by_field(value: object, schema: Schema, definitions: dict[str, Schema]) -> object:
+def field_writer(schema: Schema, definitions: dict[str, Schema], config: Schema | None = None) -> Callable[[Any], Any]:
     """pydantic calls a `field_serializer` only for a field of an object."""
     core = sys.modules["pydantic_core"]
-    owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)})
-    serializer = core.SchemaSerializer(_with_definitions(owner, definitions))
-    return serializer.to_python({"field": value}, mode="json", by_alias=True, warnings=False)["field"]
+    owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)}, config=config)
+    serializer = core.SchemaSerializer(_with_definitions(owner, definitions), config)
+    return lambda value: serializer.to_python({"field": value}, mode="json", by_alias=True, warnings=False)["field"]
 
 
 def _with_definitions(part: Schema, definitions: dict[str, Schema]) -> Schema:
@@ -180,7 +180,7 @@ def may_write_null(schema: Schema, definitions: dict[str, Schema]) -> bool:
         return True
     with suppress(Exception):  # a validator that does not expect null may fail in any way
         value = validator_of(schema, definitions).validate_json("null")
-        return written_by_field(value, schema, definitions) is None
+        return field_writer(schema, definitions)(value) is None
     return False
 
 

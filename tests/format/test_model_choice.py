@@ -232,14 +232,41 @@ class LongRetry(Retry):
         (str, ", "),
         (list[str], ()),
         (Decimal, 0.1),
+        (bytes, b"tea"),
+        (Annotated[list[str], Field(min_length=1)], []),
+        (Annotated[list[str], pydantic.PlainSerializer(",".join)], []),
         (Annotated[timedelta, pydantic.PlainSerializer(lambda span: span.seconds * 1000)], timedelta(seconds=30)),
     ],
 )
-def test_a_default_comes_back_although_its_type_would_convert_it(kind, default):
-    class Settings(BaseModel, str_strip_whitespace=True):
-        setting: kind = Field(default, serialization_alias="Setting")
+@pytest.mark.parametrize("has_factory", [False, True])
+def test_a_default_comes_back_although_its_type_would_convert_it(has_factory, kind, default):
+    source = {"default_factory": lambda: default} if has_factory else {"default": default}
 
-    assert repr(read({"Setting": stored_form(Settings())}, Settings)) == repr(Settings())
+    class Settings(BaseModel, str_strip_whitespace=True, ser_json_bytes="base64"):
+        setting: kind = Field(**source, serialization_alias="Setting")
+
+    document = {"Setting": stored_form(Settings()), "unknown": 1}
+    assert repr(read(document, Settings)) == repr(Settings())
+
+
+def test_a_read_does_not_let_a_serializer_change_the_default():
+    class Audited(BaseModel):
+        tags: list[str] = Field([], serialization_alias="Tags")
+
+        @pydantic.field_serializer("tags")
+        def with_audit(self, tags):
+            tags.append("audit")
+            return tags
+
+    assert read({"Tags": ["tea"]}, Audited).tags == ["tea"]
+    assert Audited().tags == []
+
+
+def test_an_integer_as_the_default_of_a_float_still_selects_its_member():
+    class Weighed(Off):
+        weight: float = Field(0, serialization_alias="Weight")
+
+    assert read({"event": {"Weight": 0.0}}, envelope_of(Off | Weighed)).event == Weighed()
 
 
 def test_a_default_comes_back_although_a_method_writes_it_in_another_unit():
