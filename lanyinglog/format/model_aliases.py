@@ -131,8 +131,8 @@ def _fields_of(schema: Schema, config: Schema, definitions: dict[str, Schema]) -
             read.append((name,))
         written = written_keys[name]
         default = None
-        if field["schema"]["type"] == "default":
-            default = Default(field["schema"], config, definitions)
+        if field["schema"].keys() & {"default", "default_factory"}:  # with `OnErrorOmit`, a "default" has neither
+            default = Default(name, field["schema"], config, definitions)
         yield AliasedField(
             name,
             written,

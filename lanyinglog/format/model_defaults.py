@@ -26,12 +26,15 @@ from lanyinglog.format.models import MASK, to_builtins
 ABSENT = object()
 _EMPTY_DEFAULTS: dict[str, object] = {"nullable": None, "list": [], "dict": {}}
 """By the type of a schema, the default that validation passes to none of its inner schemas."""
+_ID_TYPES = ("int", "str", "uuid")
+"""A factory of these usually gives an id, and may have state."""
 
 
 class Default:
     """The default of one field, in a model with the settings ``config``."""
 
-    def __init__(self, field: Schema, config: Schema, definitions: dict[str, Schema]) -> None:
+    def __init__(self, name: str, field: Schema, config: Schema, definitions: dict[str, Schema]) -> None:
+        self._name = name
         self._field = field
         self._config = config
         self._definitions = definitions
@@ -46,19 +49,26 @@ class Default:
             return "min_length" in self._field["schema"]
         if has_function(self._field, self._definitions):
             return True
+        if "default_factory" in self._field and self._field["schema"]["type"] in _ID_TYPES:
+            return False
         default = _constant_default(self._field)
         return default is not ABSENT and not self._survives_validation(default)
 
     def is_written_as(self, stored: object) -> bool:
-        if "default" in self._field:
+        default = _constant_default(self._field)
+        if default is ABSENT:
+            return False
+        if "default_factory" in self._field:  # its result may change, as with the date
+            written = self._write(default)
+        else:
             written = self._written_constant
-        else:  # a factory's result may change, as with the date
-            written = self._write(_constant_default(self._field))
+        if isinstance(default, set | frozenset) and isinstance(written, list) and isinstance(stored, list):
+            return sorted(map(repr, written)) == sorted(map(repr, stored))  # each process has its own order
         if _is_same_json(stored, written):
             return True
         if self._has_serializer and written is not ABSENT:
             return False
-        return "default" in self._field and is_default(stored, self._field)  # msgspec writes some types otherwise
+        return _is_written_plainly(stored, default)
 
     def _is_empty(self) -> bool:
         empty = _EMPTY_DEFAULTS.get(self._field["schema"]["type"], ABSENT)
@@ -70,14 +80,14 @@ class Default:
     def _survives_validation(self, default: object) -> bool:
         with suppress(Exception):  # the default need not be valid, writable or comparable
             validator = validator_of(self._field["schema"], self._used_definitions, self._config)
-            validated = validator.validate_json(json.dumps(self._write(default)))
+            validated = validator.validate_json(json.dumps(self._writer(deepcopy(default))))
             if type(default) is int and type(validated) is float:  # as in `price: float = 0`
                 return bool(validated == default)
             return type(validated) is type(default) and bool(validated == default)
         return False
 
     def _write(self, default: object) -> object:
-        if default is ABSENT:
+        if self._field.get("validate_default", self._config.get("validate_default")):  # a publish has the result
             return ABSENT
         with suppress(Exception):  # the serializer may need its model
             return self._writer(deepcopy(default))  # it may also change its argument
@@ -89,7 +99,7 @@ class Default:
 
     @cached_property
     def _writer(self) -> Callable[[object], object]:
-        return field_writer(self._field, self._used_definitions, self._config)
+        return field_writer(self._field, self._used_definitions, self._config, self._name)
 
     @cached_property
     def _used_definitions(self) -> dict[str, Schema]:
@@ -97,7 +107,7 @@ class Default:
 
 
 def _constant_default(schema: Schema) -> object:
-    """What pydantic gives an absent field, or `ABSENT` unless that is always written the same."""
+    """What pydantic gives an absent field, or `ABSENT` if two calls of its factory differ."""
     factory = schema.get("default_factory")
     if factory is None:
         return schema.get("default", ABSENT)
@@ -111,7 +121,10 @@ def _constant_default(schema: Schema) -> object:
 
 
 def is_default(value: object, schema: Schema) -> bool:
-    default = _constant_default(schema)
+    return _is_written_plainly(value, _constant_default(schema))
+
+
+def _is_written_plainly(value: object, default: object) -> bool:
     # The model's own spelling of bytes and durations depends on its settings, so both libraries' are tried.
     for write in (partial(to_builtins, is_published=False), sys.modules["pydantic_core"].to_jsonable_python):
         with suppress(TypeError, ValueError):  # it has no default, or this library can't write it

@@ -161,12 +161,18 @@ def validator_of(part: Schema, definitions: dict[str, Schema], config: Schema | 
     return sys.modules["pydantic_core"].SchemaValidator(_with_definitions(part, definitions), config)
 
 
-def field_writer(schema: Schema, definitions: dict[str, Schema], config: Schema | None = None) -> Callable[[Any], Any]:
-    """pydantic calls a `field_serializer` only for a field of an object."""
+def field_writer(
+    schema: Schema, definitions: dict[str, Schema], config: Schema | None = None, name: str = "field"
+) -> Callable[[object], object]:
+    """Writes as a publish does. pydantic calls a `field_serializer` only for a field of an object."""
     core = sys.modules["pydantic_core"]
-    owner = core.core_schema.typed_dict_schema({"field": core.core_schema.typed_dict_field(schema)}, config=config)
+    owner = core.core_schema.typed_dict_schema({name: core.core_schema.typed_dict_field(schema)}, config=config)
     serializer = core.SchemaSerializer(_with_definitions(owner, definitions), config)
-    return lambda value: serializer.to_python({"field": value}, mode="json", by_alias=True, warnings=False)["field"]
+
+    def write(value: object) -> object:
+        return serializer.to_python({name: value}, mode="json", by_alias=True, round_trip=True, warnings=False)[name]
+
+    return write
 
 
 def _with_definitions(part: Schema, definitions: dict[str, Schema]) -> Schema:

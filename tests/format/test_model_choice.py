@@ -11,6 +11,7 @@ import pydantic
 import pytest
 from pydantic import BaseModel, Field
 from pydantic_core import PydanticCustomError
+from typing_extensions import TypedDict
 
 from lanyinglog.format import model_aliases
 from lanyinglog.format.content import as_json, encode_payload
@@ -220,6 +221,14 @@ class Colour(Enum):
     RED = "red"
 
 
+class Login(BaseModel):
+    timeout: Annotated[timedelta, pydantic.PlainSerializer(lambda span: span.seconds * 1000)] = timedelta(seconds=30)
+
+    @pydantic.computed_field
+    def is_slow(self) -> bool:
+        return self.timeout.seconds > 10
+
+
 class LongRetry(Retry):
     delay: int = 9
 
@@ -229,7 +238,8 @@ class LongRetry(Retry):
     [
         (Colour | str, Colour.RED),
         (Retry, LongRetry()),
-        (str, ", "),
+        (list[str], [", "]),
+        (Login, Login()),
         (list[str], ()),
         (Decimal, 0.1),
         (bytes, b"tea"),
@@ -262,6 +272,32 @@ def test_a_read_does_not_let_a_serializer_change_the_default():
     assert Audited().tags == []
 
 
+def test_the_factory_of_an_id_is_not_called_for_a_payload_that_has_one():
+    numbers = itertools.count(1)
+
+    class Ticket(BaseModel):
+        id: int = Field(default_factory=lambda: next(numbers), serialization_alias="Id")
+
+    assert read({"Id": 7}, Ticket).id == 7
+    assert Ticket().id == 1
+
+
+@pytest.mark.parametrize("stored", list(itertools.permutations(["Admin", "Guest", "User"])))
+def test_a_set_is_the_default_in_any_order(stored):
+    class Access(BaseModel, str_to_lower=True):
+        roles: set[str] = Field({"Admin", "Guest", "User"}, serialization_alias="Roles")
+
+    assert read({"Roles": stored}, Access) == Access()
+
+
+@pytest.mark.parametrize(("stored", "value"), [(1, {"count": 1}), ("many", {})])
+def test_a_field_that_is_omitted_on_an_error_has_no_default(stored, value):
+    class Counts(TypedDict, total=False):
+        count: Annotated[pydantic.OnErrorOmit[int], Field(serialization_alias="Count")]
+
+    assert read({"event": {"Count": stored}}, envelope_of(Counts)).event == value
+
+
 def test_an_integer_as_the_default_of_a_float_still_selects_its_member():
     class Weighed(Off):
         weight: float = Field(0, serialization_alias="Weight")
@@ -274,14 +310,15 @@ def test_a_default_comes_back_although_a_method_writes_it_in_another_unit():
         timeout: timedelta = Field(timedelta(seconds=30), serialization_alias="timeoutMs")
 
         @pydantic.field_serializer("timeout")
-        def in_milliseconds(self, timeout):
+        def in_milliseconds(self, timeout, info):
+            assert info.field_name == "timeout"
             return timeout.seconds * 1000
 
     assert read_back(Job()) == Job()
 
 
 def stored_form(settings):
-    return settings.model_dump(mode="json", warnings=False)["setting"]
+    return settings.model_dump(mode="json", round_trip=True, warnings=False)["setting"]
 
 
 def test_a_read_during_the_first_one_selects_the_same_member(monkeypatch):
