@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property, partial
+from typing import Any
 
 from lanyinglog.format.model_schemas import (
     Schema,
@@ -49,7 +50,7 @@ class Default:
             return "min_length" in self._field["schema"]
         if has_function(self._field, self._definitions):
             return True
-        if "default_factory" in self._field and self._field["schema"]["type"] in _ID_TYPES:
+        if self._is_generated_id():
             return False
         default = _constant_default(self._field)
         return default is not ABSENT and not self._survives_validation(default)
@@ -62,9 +63,9 @@ class Default:
             written = self._write(default)
         else:
             written = self._written_constant
-        if isinstance(default, set | frozenset) and isinstance(written, list) and isinstance(stored, list):
-            return sorted(map(repr, written)) == sorted(map(repr, stored))  # each process has its own order
         if _is_same_json(stored, written):
+            return True
+        if isinstance(default, set | frozenset) and _has_same_items(stored, written):  # each process has its own order
             return True
         if self._has_serializer and written is not ABSENT:
             return False
@@ -77,21 +78,34 @@ class Default:
         default = self._field["default"]
         return type(default) is type(empty) and not default
 
+    def _is_generated_id(self) -> bool:
+        """False if a constraint or a setting could refuse or convert the factory's result."""
+        inner = self._field["schema"]
+        if "default_factory" not in self._field or inner["type"] not in _ID_TYPES:
+            return False
+        has_constraints = not inner.keys() <= {"type", "metadata"}
+        has_settings = inner["type"] == "str" and any(name.startswith("str_") for name in self._config)
+        return not has_constraints and not has_settings
+
     def _survives_validation(self, default: object) -> bool:
         with suppress(Exception):  # the default need not be valid, writable or comparable
-            validator = validator_of(self._field["schema"], self._used_definitions, self._config)
-            validated = validator.validate_json(json.dumps(self._writer(deepcopy(default))))
+            validated = self._validator.validate_json(json.dumps(self._write(default)))
             if type(default) is int and type(validated) is float:  # as in `price: float = 0`
                 return bool(validated == default)
             return type(validated) is type(default) and bool(validated == default)
         return False
 
     def _write(self, default: object) -> object:
-        if self._field.get("validate_default", self._config.get("validate_default")):  # a publish has the result
-            return ABSENT
         with suppress(Exception):  # the serializer may need its model
-            return self._writer(deepcopy(default))  # it may also change its argument
+            value = deepcopy(default)  # it may also change its argument
+            if self._field.get("validate_default", self._config.get("validate_default")):
+                value = self._validator.validate_python(value)
+            return self._writer(value)
         return ABSENT
+
+    @cached_property
+    def _validator(self) -> Any:
+        return validator_of(self._field["schema"], self._used_definitions, self._config)
 
     @cached_property
     def _written_constant(self) -> object:
@@ -107,7 +121,7 @@ class Default:
 
 
 def _constant_default(schema: Schema) -> object:
-    """What pydantic gives an absent field, or `ABSENT` if two calls of its factory differ."""
+    """What pydantic gives an absent field, or `ABSENT` if its factory fails or varies in more than secrets."""
     factory = schema.get("default_factory")
     if factory is None:
         return schema.get("default", ABSENT)
@@ -137,3 +151,9 @@ def _is_written_plainly(value: object, default: object) -> bool:
 def _is_same_json(first: object, second: object) -> bool:
     """Python takes `True` for 1."""
     return first == second and isinstance(first, bool) == isinstance(second, bool)
+
+
+def _has_same_items(first: object, second: object) -> bool:
+    if not isinstance(first, list) or not isinstance(second, list):
+        return False
+    return sorted(map(repr, first)) == sorted(map(repr, second))

@@ -238,7 +238,8 @@ class LongRetry(Retry):
     [
         (Colour | str, Colour.RED),
         (Retry, LongRetry()),
-        (list[str], [", "]),
+        (str, ", "),
+        (Annotated[int, Field(gt=0)], 0),
         (Login, Login()),
         (list[str], ()),
         (Decimal, 0.1),
@@ -257,6 +258,20 @@ def test_a_default_comes_back_although_its_type_would_convert_it(has_factory, ki
 
     document = {"Setting": stored_form(Settings()), "unknown": 1}
     assert repr(read(document, Settings)) == repr(Settings())
+
+
+@pytest.mark.parametrize(
+    ("kind", "default"),
+    [
+        (Annotated[timedelta, pydantic.PlainSerializer(lambda span: span.seconds * 1000)], timedelta(seconds=30)),
+        (Annotated[str, pydantic.AfterValidator(lambda name: f"app.{name}")], "main"),
+    ],
+)
+def test_a_validated_default_is_not_converted_again(kind, default):
+    class Settings(BaseModel, validate_default=True):
+        setting: kind = Field(default, serialization_alias="Setting")
+
+    assert read_back(Settings()) == Settings()
 
 
 def test_a_read_does_not_let_a_serializer_change_the_default():
