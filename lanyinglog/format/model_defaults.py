@@ -1,7 +1,7 @@
 """Recognizes a field's default in a payload.
 
-pydantic validates a stored value, but no default. Where validation would change a stored default, its key is therefore
-not renamed, so that the field gets the default itself.
+pydantic validates a stored value. It validates a default only under `validate_default`, and then in its raw form. Where
+validation would change a stored default, its key is therefore not renamed, so that the field gets the default itself.
 """
 
 from __future__ import annotations
@@ -40,10 +40,13 @@ class Default:
         self._config = config
         self._definitions = definitions
         self._has_serializer = has_serializer(field) or has_serializer(field["schema"])
+        self._is_validated = bool(field.get("validate_default", config.get("validate_default")))
 
     @cached_property
     def may_be_changed(self) -> bool:
         """Whether validation may convert or refuse the default's written form."""
+        if self._is_validated and self._validated_default_survives():
+            return False  # its validator may fill in the time, and would do so anew
         if self._has_serializer:
             return True
         if self._is_empty():
@@ -60,7 +63,7 @@ class Default:
         if default is ABSENT:
             return False
         if "default_factory" in self._field:  # its result may change, as with the date
-            written = self._write(default)
+            written = self._as_published(default)
         else:
             written = self._written_constant
         if _is_same_json(stored, written):
@@ -79,7 +82,7 @@ class Default:
         return type(default) is type(empty) and not default
 
     def _is_generated_id(self) -> bool:
-        """False if a constraint or a setting could refuse or convert the factory's result."""
+        """Whether a factory may give an id, which no constraint or setting could refuse or convert."""
         inner = self._field["schema"]
         if "default_factory" not in self._field or inner["type"] not in _ID_TYPES:
             return False
@@ -87,20 +90,33 @@ class Default:
         has_settings = inner["type"] == "str" and any(name.startswith("str_") for name in self._config)
         return not has_constraints and not has_settings
 
+    def _validated_default_survives(self) -> bool:
+        if self._is_generated_id():
+            return True
+        default = _constant_default(self._field)
+        if default is ABSENT:
+            return True
+        with suppress(Exception):  # the validator may need the other fields
+            return self._survives_validation(self._as_in_model(default))
+        return False
+
     def _survives_validation(self, default: object) -> bool:
         with suppress(Exception):  # the default need not be valid, writable or comparable
-            validated = self._validator.validate_json(json.dumps(self._write(default)))
+            validated = self._validator.validate_json(json.dumps(self._writer(deepcopy(default))))
             if type(default) is int and type(validated) is float:  # as in `price: float = 0`
                 return bool(validated == default)
             return type(validated) is type(default) and bool(validated == default)
         return False
 
-    def _write(self, default: object) -> object:
-        with suppress(Exception):  # the serializer may need its model
-            value = deepcopy(default)  # it may also change its argument
-            if self._field.get("validate_default", self._config.get("validate_default")):
-                value = self._validator.validate_python(value)
-            return self._writer(value)
+    def _as_in_model(self, default: object) -> object:
+        value = deepcopy(default)  # a validator or a serializer may change its argument
+        if self._is_validated:
+            return self._validator.validate_python(value)
+        return value
+
+    def _as_published(self, default: object) -> object:
+        with suppress(Exception):  # a validator or a serializer may need its model
+            return self._writer(self._as_in_model(default))
         return ABSENT
 
     @cached_property
@@ -109,7 +125,7 @@ class Default:
 
     @cached_property
     def _written_constant(self) -> object:
-        return self._write(self._field["default"])
+        return self._as_published(self._field["default"])
 
     @cached_property
     def _writer(self) -> Callable[[object], object]:

@@ -263,7 +263,7 @@ class Renaming:
             if self._is_mask_beside_default(renamed.value, field):
                 continue
             if field.default and (leads_into_another_field or field.default.may_be_changed):
-                if field.default.is_written_as(stored):  # pydantic does not validate a default
+                if field.default.is_written_as(stored):
                     continue
             moved.append((target, renamed.value))
         for target, value in _with_forward_indexes(moved):

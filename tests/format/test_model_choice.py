@@ -274,6 +274,20 @@ def test_a_validated_default_is_not_converted_again(kind, default):
     assert read_back(Settings()) == Settings()
 
 
+def test_a_stored_value_stays_although_a_validator_would_fill_in_the_default():
+    clock = itertools.count(1)
+
+    class Event(BaseModel):
+        at: int | None = Field(None, validate_default=True, serialization_alias="At")
+
+        @pydantic.field_validator("at", mode="before")
+        @classmethod
+        def now_unless_given(cls, at):
+            return at or next(clock)
+
+    assert [read({"At": at}, Event).at for at in (1, 2, 3, 1)] == [1, 2, 3, 1]
+
+
 def test_a_read_does_not_let_a_serializer_change_the_default():
     class Audited(BaseModel):
         tags: list[str] = Field([], serialization_alias="Tags")
