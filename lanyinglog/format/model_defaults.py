@@ -45,8 +45,8 @@ class Default:
     @cached_property
     def may_be_changed(self) -> bool:
         """Whether validation may convert or refuse the default's written form."""
-        if self._is_validated and self._validated_default_survives():
-            return False  # its validator may fill in the time, and would do so anew
+        if self._is_validated and "default" in self._field and self._validated_default_survives():
+            return False  # validation keeps the stored value, while the default might be filled in anew
         if self._has_serializer:
             return True
         if self._is_empty():
@@ -62,7 +62,7 @@ class Default:
         default = _constant_default(self._field)
         if default is ABSENT:
             return False
-        if "default_factory" in self._field:  # its result may change, as with the date
+        if "default_factory" in self._field or self._is_validated:  # the result may change, as with the date
             written = self._as_published(default)
         else:
             written = self._written_constant
@@ -91,13 +91,8 @@ class Default:
         return not has_constraints and not has_settings
 
     def _validated_default_survives(self) -> bool:
-        if self._is_generated_id():
-            return True
-        default = _constant_default(self._field)
-        if default is ABSENT:
-            return True
         with suppress(Exception):  # the validator may need the other fields
-            return self._survives_validation(self._as_in_model(default))
+            return self._survives_validation(self._as_in_model(self._field["default"]))
         return False
 
     def _survives_validation(self, default: object) -> bool:

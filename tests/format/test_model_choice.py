@@ -288,6 +288,17 @@ def test_a_stored_value_stays_although_a_validator_would_fill_in_the_default():
     assert [read({"At": at}, Event).at for at in (1, 2, 3, 1)] == [1, 2, 3, 1]
 
 
+def test_a_validated_default_from_a_factory_is_not_replaced_by_its_mask():
+    class Account(BaseModel, validate_default=True):
+        token: str = Field(default_factory=lambda: "secret", serialization_alias="Token")
+
+        @pydantic.field_serializer("token")
+        def masked(self, token):
+            return "***"
+
+    assert read_back(Account()).token == "secret"
+
+
 def test_a_read_does_not_let_a_serializer_change_the_default():
     class Audited(BaseModel):
         tags: list[str] = Field([], serialization_alias="Tags")
