@@ -442,13 +442,13 @@ def test_a_member_that_its_validator_refuses_takes_no_value_from_a_later_one():
         def model_post_init(self, context):
             assert self.cups > 1
 
-    class Parcel(BaseModel):
+    class Shipment(BaseModel):
         id: int
         Cups: int
         city: str
 
-    union = Annotated[Large | Parcel, Field(union_mode="left_to_right")]
-    value = envelope_of(union)(event=Parcel(id=1, Cups=5, city="Hefei"))
+    union = Annotated[Large | Shipment, Field(union_mode="left_to_right")]
+    value = envelope_of(union)(event=Shipment(id=1, Cups=5, city="Hefei"))
     assert read_back(value) == value
 
 
@@ -667,8 +667,8 @@ def test_an_object_that_is_the_default_is_not_validated():
         def model_post_init(self, context):
             calls.append(self.city)
 
-    class Parcel(BaseModel):
+    class Customer(BaseModel):
         address: Address = Field(Address(city="Hefei"), serialization_alias="Address")
 
-    assert read_back(Parcel()) == Parcel()
+    assert read_back(Customer()) == Customer()
     assert calls == ["Hefei"]
