@@ -1,104 +1,237 @@
-"""Collects from a type's core schema the keys under which pydantic writes and reads each field."""
+"""Collects from a type's core schema the keys under which each field is written and read, and finds them in JSON."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import suppress
-from typing import Any, NamedTuple
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from functools import cached_property
+from types import MemberDescriptorType
+from typing import Any
 
-from lanyinglog.format.model_choice import position_for, position_validator
 from lanyinglog.format.model_defaults import Default
-from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Schema, may_write_null
+from lanyinglog.format.model_documents import ABSENT, KeyPath, value_at
+from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Definitions, Schema, parts_of
 
-KeyPath = tuple[str | int, ...]
 
-
-class AliasedField(NamedTuple):
+@dataclass(frozen=True, slots=True, eq=False)
+class Field:
+    owner: str
     name: str
-    written: str
-    read: list[KeyPath]
     schema: Schema
+    written: str
+    """The key that pydantic writes."""
+    read: list[KeyPath]
+    """Where the reading library looks for the field."""
+    unread: list[str]
+    """The other keys under which a payload can have it."""
     is_required: bool
-    is_set_by_class: bool
-    """Whether it is a dataclass's field with ``init=False``."""
-    is_excluded: bool
-    shares_written_key: bool
-    """Whether another field is written under the same key, so that the value there may be that field's."""
     default: Default | None
+    has_unusable_default: bool = False
+    """Whether the reading library takes the result of pydantic's `Field` for the default itself."""
+
+    def is_missing_in(self, stored: dict[str, Any]) -> bool:
+        """Whether the field is required, and finds no value where it is read."""
+        return self.is_required and all(value_at(stored, path) is ABSENT for path in self.read)
+
+
+@dataclass(frozen=True)
+class ObjectKeys:
+    """The keys of one model, dataclass or `TypedDict`."""
+
+    fields: list[Field]
+    computed: set[str]
+    extra: str
+    """What happens to an unknown key: "ignore", "allow" or "forbid"."""
+
+    @cached_property
+    def read(self) -> set[str | int]:
+        return {path[0] for field in self.fields for path in field.read}
+
+    def sources_in(self, stored: dict[str, Any]) -> dict[Field, KeyPath]:
+        """Where ``stored`` has each field. A key that is read comes first, unless the object has the written form."""
+        sources: dict[Field, KeyPath] = {}
+        for field in self.fields:
+            for path in field.read:
+                if value_at(stored, path) is not ABSENT:
+                    sources.setdefault(field, path)
+        written: dict[Field, KeyPath] = {}
+        for field in self.fields:
+            if field.written in stored and (field.written in field.unread or (field.written,) in field.read):
+                written[field] = (field.written,)
+        if set(sources.values()) < set(written.values()):  # one field may be written under the key that another reads
+            sources = written
+        taken = {source[0] for source in sources.values()}
+        for field in self.fields:
+            for key in field.unread:
+                if field not in sources and key in stored and key not in taken:
+                    sources[field] = (key,)
+                    taken.add(key)
+        return sources
+
+    def are_shared_by(self, unread: dict[Field, str]) -> bool:
+        """Whether another field reads the key that one of these fields is stored under, or is read from."""
+        for field, key in unread.items():
+            others = {path for other in self.fields if other is not field for path in other.read}
+            if not others.isdisjoint([(key,), *field.read]):
+                return True
+        return False
+
+    def unknown_in(self, stored: dict[str, Any], sources: dict[Field, KeyPath]) -> set[str]:
+        return stored.keys() - {source[0] for source in sources.values()} - self.computed
 
 
 class AliasMap:
-    """The aliases of one type, and of all types in it."""
+    """The keys of one type, and of all types in it, as pydantic reads them."""
 
     def __init__(self, schema: Schema) -> None:
         self.schema = schema
-        self.definitions: dict[str, Schema] = {}
-        self.fields: dict[int, list[AliasedField]] = {}
-        """By the id of an object's schema."""
-        self.extra_behaviors: dict[int, str] = {}
-        """What each object does with an unknown key: "ignore", "allow" or "forbid"."""
-        self._position_validators: dict[int, Any] = {}
-        self._writes_null: dict[int, bool] = {}
-        self._unread_keys: set[bytes] = set()
-        self._alias_keys: set[bytes] = set()
+        self.definitions: Definitions = {}
+        self._objects: dict[int, ObjectKeys] = {}
+        self._search_terms: set[bytes] = set()
+        self._has_part: dict[tuple[int, object], bool] = {}
         self._collect(schema, {})
 
-    def may_be_used_in(self, payload: bytes) -> bool:
-        """A quick test that saves the walk."""
-        return any(key in payload for key in self._alias_keys)
+    def keys_of(self, schema: Schema) -> ObjectKeys:
+        return self._objects[id(schema)]
 
     def may_have_unread_keys(self, payload: bytes) -> bool:
-        """Whether a field may be under a key that pydantic does not read. Also this test saves the walk."""
-        return any(key in payload for key in self._unread_keys)
+        """A quick test that saves parsing the payload."""
+        return any(term in payload for term in self._search_terms)
 
-    def means_absent(self, stored: object, field: AliasedField) -> bool:
-        """Whether ``stored`` is a null that stands for the default, as Go writes one for an empty list."""
-        if stored is not None or field.schema["type"] != "default":
-            return False
-        key = id(field.schema)
-        if key not in self._writes_null:
-            self._writes_null[key] = may_write_null(field.schema, self.definitions)
-        return not self._writes_null[key]
+    def has_unread_keys(self, schema: Schema) -> bool:
+        return self.has_part(schema, self._is_object_with_unread_keys)
 
-    def selected_position(self, union: Schema, value: object) -> int | None:
-        """The position of the member that pydantic selects for ``value``, or `None` if it refuses the value."""
-        if id(union) not in self._position_validators:
-            built = None
-            with suppress(Exception):  # a type's own schema may not build as a copy, which must not fail the read
-                built = position_validator(union, self.definitions)
-            self._position_validators[id(union)] = built  # only now, because another thread may read it
-        validator = self._position_validators[id(union)]
-        if validator is None:
-            return None
-        return position_for(value, validator)
+    def has_part(self, schema: Schema, test: Callable[[Schema], bool]) -> bool:
+        """Whether ``test`` holds for ``schema`` or for a schema in it."""
+        key = id(schema), test
+        if key not in self._has_part:
+            self._has_part[key] = any(map(test, parts_of(schema, self.definitions)))
+        return self._has_part[key]
 
-    def _collect(self, part: object, config: Schema) -> None:
+    def _is_object_with_unread_keys(self, schema: Schema) -> bool:
+        keys = self._objects.get(id(schema))
+        return keys is not None and any(field.unread for field in keys.fields)
+
+    def _collect(self, part: object, owner: Schema) -> None:
         if isinstance(part, list | tuple):
             for child in part:
-                self._collect(child, config)
+                self._collect(child, owner)
         elif isinstance(part, dict) and isinstance(part.get("type"), str):
-            self._collect_schema(part, part.get("config", config))
+            self._collect_schema(part, owner)
         elif isinstance(part, dict):
-            self._collect(list(part.values()), config)
+            self._collect(list(part.values()), owner)
 
-    def _collect_schema(self, schema: Schema, config: Schema) -> None:
+    def _collect_schema(self, schema: Schema, owner: Schema) -> None:
+        """``owner`` is the schema of the enclosing class, which has the settings."""
         if "ref" in schema:
             self.definitions[schema["ref"]] = schema
+        if schema["type"] in ("model", "dataclass", "typed-dict"):
+            owner = schema
         if schema["type"] in OBJECTS:
-            fields = self.fields[id(schema)] = list(_fields_of(schema, config, self.definitions))
-            extra_behavior = schema.get("extra_behavior") or config.get("extra_fields_behavior")
-            self.extra_behaviors[id(schema)] = extra_behavior or "ignore"
-            unread = [key for field in fields for key in (field.written, field.name) if (key,) not in field.read]
-            for key in unread:
-                self._unread_keys |= _search_terms(key)
-                self._unread_keys.add(f'"{key}\\'.encode())  # in JSON that is embedded as text
-            for field in fields:
-                for path in {*field.read, (field.written,)} - {(field.name,)}:
-                    self._alias_keys |= _search_terms(str(path[0]))
-        self._collect([child for key, child in schema.items() if key not in NO_SCHEMAS], config)
+            keys = self._objects[id(schema)] = self._keys_of(schema, owner)
+            for field in keys.fields:
+                self._search_terms.update(*map(_search_terms, field.unread))
+        self._collect([child for key, child in schema.items() if key not in NO_SCHEMAS], owner)
+
+    def _keys_of(self, schema: Schema, owner: Schema) -> ObjectKeys:
+        computed = {field.get("alias") or field["property_name"] for field in schema.get("computed_fields", ())}
+        extra = schema.get("extra_behavior") or owner.get("config", {}).get("extra_fields_behavior")
+        return ObjectKeys(list(_fields_of(schema, owner, self.definitions)), computed, extra or "ignore")
+
+
+class MsgspecAliasMap(AliasMap):
+    """The keys of a pydantic dataclass as msgspec reads them, which is by the names of the fields."""
+
+    def _keys_of(self, schema: Schema, owner: Schema) -> ObjectKeys:
+        keys = super()._keys_of(schema, owner)
+        if owner.get("type") == "model":  # msgspec leaves a model to pydantic
+            return keys
+        fields = [_read_by_name(field, owner.get("cls")) for field in keys.fields]
+        return ObjectKeys(fields, keys.computed, "ignore")
+
+
+def is_field_info(value: object) -> bool:
+    """Whether ``value`` is the result of pydantic's `Field`."""
+    return type(value).__name__ == "FieldInfo"
+
+
+def _read_by_name(field: Field, owner: Any) -> Field:
+    aliases = [str(path[0]) for path in field.read if len(path) == 1]
+    return replace(
+        field,
+        read=[(field.name,)],
+        unread=[key for key in (*field.unread, *aliases) if key != field.name],
+        has_unusable_default=is_field_info(_declared_default(owner, field.name)),
+    )
+
+
+def _declared_default(owner: Any, name: str) -> object:
+    """What a field of a dataclass has if msgspec finds no value. Without slots, that is the class's attribute."""
+    attribute = getattr(owner, name, None)
+    if not isinstance(attribute, MemberDescriptorType):
+        return attribute
+    return owner.__dataclass_fields__[name].default
+
+
+def _fields_of(schema: Schema, owner: Schema, definitions: Definitions) -> Iterator[Field]:
+    config = owner.get("config", {})
+    fields = schema["fields"]
+    if isinstance(fields, list):
+        fields = {field["name"]: field for field in fields}
+    written_keys = {name: field.get("serialization_alias") or name for name, field in fields.items()}
+    published = {name for name, field in fields.items() if not field.get("serialization_exclude")}
+    writers = Counter(written_keys[name] for name in published)
+    for name, field in fields.items():
+        written = written_keys[name]
+        stored_under = []
+        other_writers = writers[written] - (name in published)
+        if not other_writers:
+            stored_under.append(written)
+        if schema["type"] == "dataclass-args" and name not in writers:  # msgspec writes a dataclass by its names
+            stored_under.append(name)
+        read = _read_paths(name, field, config)
+        default = None
+        if field["schema"].keys() & {"default", "default_factory"}:  # with `OnErrorOmit`, a "default" has neither
+            default = Default(field["schema"], config, definitions)
+        yield Field(
+            owner=getattr(owner.get("cls"), "__name__", "TypedDict"),
+            name=name,
+            schema=field["schema"],
+            written=written,
+            read=read,
+            unread=[key for key in stored_under if (key,) not in read],
+            is_required=_is_required(field, schema),
+            default=default,
+        )
+
+
+def _read_paths(name: str, field: Schema, config: Schema) -> list[KeyPath]:
+    paths = []
+    if config.get("validate_by_alias", True):
+        paths = alias_paths(field.get("validation_alias"))
+    if not paths or config.get("validate_by_name") or config.get("populate_by_name"):
+        paths.append((name,))
+    return paths
+
+
+def alias_paths(alias: Any) -> list[KeyPath]:
+    """A validation alias or a discriminator is a key, a path, or a list of paths."""
+    if alias is None:
+        return []
+    if isinstance(alias, str):
+        return [(alias,)]
+    if isinstance(alias[0], list):
+        return [tuple(path) for path in alias]
+    return [tuple(alias)]
+
+
+def _is_required(field: Schema, fields: Schema) -> bool:
+    if field["schema"]["type"] == "default" or field.get("init") is False:
+        return False
+    return bool(field.get("required", fields.get("total", True)))  # only a `TypedDict` has these
 
 
 def _search_terms(key: str) -> set[bytes]:
@@ -111,52 +244,5 @@ def _search_terms(key: str) -> set[bytes]:
         terms.add(b"\\u0022")  # a quote in JSON that is embedded as text
     if "/" in key:
         terms.add(b"\\/")
+    terms.add(f'"{key}\\'.encode())  # in JSON that is embedded as text
     return terms
-
-
-def _fields_of(schema: Schema, config: Schema, definitions: dict[str, Schema]) -> Iterator[AliasedField]:
-    fields = schema["fields"]
-    if isinstance(fields, list):
-        fields = {field["name"]: field for field in fields}
-    written_keys = {name: field.get("serialization_alias") or name for name, field in fields.items()}
-    writers: defaultdict[str, set[str]] = defaultdict(set)
-    for name, field in fields.items():
-        if not field.get("serialization_exclude"):
-            writers[written_keys[name]].add(name)
-    for name, field in fields.items():
-        read = []
-        if config.get("validate_by_alias", True):
-            read = _paths_of(field.get("validation_alias"))
-        if not read or config.get("validate_by_name") or config.get("populate_by_name"):
-            read.append((name,))
-        written = written_keys[name]
-        default = None
-        if field["schema"].keys() & {"default", "default_factory"}:  # with `OnErrorOmit`, a "default" has neither
-            default = Default(name, field["schema"], config, definitions)
-        yield AliasedField(
-            name,
-            written,
-            read,
-            field["schema"],
-            is_required=_is_required(field, schema),
-            is_set_by_class=field.get("init") is False,
-            is_excluded=bool(field.get("serialization_exclude")),
-            shares_written_key=bool(writers[written] - {name}),
-            default=default,
-        )
-
-
-def _is_required(field: Schema, owner: Schema) -> bool:
-    if field["schema"]["type"] == "default":
-        return False
-    return bool(field.get("required", owner.get("total", True)))  # only a `TypedDict` has these
-
-
-def _paths_of(alias: Any) -> list[KeyPath]:
-    if alias is None:
-        return []
-    if isinstance(alias, str):
-        return [(alias,)]
-    if isinstance(alias[0], list):
-        return [tuple(path) for path in alias]
-    return [tuple(alias)]

@@ -7,7 +7,6 @@ the unions that it can't tell apart. pydantic is never imported: a program that 
 from __future__ import annotations
 
 import json
-import logging
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,13 +19,11 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 import msgspec
 
 from lanyinglog.format.model_aliases import AliasMap
+from lanyinglog.format.model_dataclasses import DataclassReader, is_misread_by_msgspec
 from lanyinglog.format.model_delegates import Decode, Delegate, decoder_with_delegates, delegate_to
-from lanyinglog.format.model_misreading import MISREAD_BY_MSGSPEC, as_written, dataclass_decoder
-from lanyinglog.format.model_renaming import rename
-from lanyinglog.format.models import TYPES_MAX, is_pydantic
-
-_NO_JSON_TEXT = ("[type=json_type", "[type=json_invalid")
-"""Words in pydantic's error for a `Json` field without JSON text. msgspec and unions pass on only an error's text."""
+from lanyinglog.format.model_renaming import Renaming, warn_of_unread
+from lanyinglog.format.model_schemas import pydantic_core
+from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
 
 
 def decode_model(payload: bytes, kind: Any) -> Any:
@@ -34,14 +31,7 @@ def decode_model(payload: bytes, kind: Any) -> Any:
     is_text_enum = isinstance(kind, type) and issubclass(kind, Enum) and issubclass(kind, str)
     if is_text_enum and not payload.startswith(b'"'):  # as a payload it is text, which has no quotes
         return kind(payload.decode())
-    try:
-        return _decoder_of(kind)(payload)
-    except ValueError as refusal:
-        # Another program may store the value of a nested dataclass's `Json` field, which only msgspec reads.
-        if not is_pydantic(kind) and any(word in str(refusal) for word in _NO_JSON_TEXT):
-            with suppress(ValueError, TypeError, AttributeError):
-                return _decode_with_msgspec(kind, payload)
-        raise
+    return _decoder_of(kind)(payload)
 
 
 def _decoder_of(kind: Any) -> Decode:
@@ -63,7 +53,7 @@ def _cached_decoder(kind: Any, spelling: str) -> Decode:
 def _new_decoder(kind: Any) -> Decode:
     if is_pydantic(kind):
         validate = kind.__pydantic_validator__.validate_json  # first, because it completes a deferred model
-        return partial(_decode_pydantic, repr(kind), validate, AliasMap(kind.__pydantic_core_schema__))
+        return partial(_decode_pydantic, validate, AliasMap(kind.__pydantic_core_schema__))
     try:
         return _delegating_decoder(kind)
     except TypeError as unsupported:  # such as a dataclass with a union of models in a field
@@ -78,7 +68,7 @@ def _new_decoder(kind: Any) -> Decode:
 
 def _adapter_decoder(kind: Any) -> Decode:
     adapter = sys.modules["pydantic"].TypeAdapter(kind)
-    return partial(_decode_pydantic, repr(kind), adapter.validate_json, AliasMap(adapter.core_schema))
+    return partial(_decode_pydantic, adapter.validate_json, AliasMap(adapter.core_schema))
 
 
 def _msgspec_decoder(kind: Any) -> Decode:
@@ -106,13 +96,14 @@ def _dataclass_delegate(kind: Any) -> Delegate | None:
     if not (is_pydantic(dataclass) and is_dataclass(dataclass)):
         return None
     try:
-        if not _needs_pydantic(dataclass):
+        if not is_misread_by_msgspec(dataclass):
             return None
         with_pydantic = _adapter_decoder(kind)  # `_decoder_of` would read a standard subclass as its pydantic base
         schema = dict(sys.modules["pydantic"].TypeAdapter(kind).core_schema)  # a deferred one is only a placeholder
     except Exception:  # pydantic can't build the type, as with an argument that only msgspec reads
         return None
-    return delegate_to(dataclass_decoder(partial(_decode_with_msgspec, kind), with_pydantic, schema))
+    with_msgspec = partial(msgspec.json.decode, type=kind, dec_hook=_decode_part)
+    return delegate_to(DataclassReader(with_msgspec, with_pydantic, schema).decode)
 
 
 def _with_delegates(kind: Any) -> Any:
@@ -167,111 +158,41 @@ def _decode_first(members: Sequence[Decode], payload: bytes) -> Any:
     raise ValueError("; or ".join(problems))
 
 
-def _needs_pydantic(kind: Any) -> bool:
-    """Whether it has what msgspec reads otherwise: `Field`, an alias, bytes, a serializer or a time limit."""
-    _ = kind.__pydantic_validator__.validate_json  # completes a deferred class, which has no schema before
-    if any(_is_field_info(field.default) for field in kind.__dataclass_fields__.values()):
-        return True
-    schema = repr(kind.__pydantic_core_schema__)
-    return any(word in schema for word in (*MISREAD_BY_MSGSPEC, "'tz_", "'now_op'"))
-
-
-def _is_field_info(value: object) -> bool:
-    """msgspec takes the result of pydantic's `Field` for the default itself."""
-    return type(value).__name__ == "FieldInfo"
-
-
 def _decode_part(kind: Any, parsed: object) -> Any:
     if not is_pydantic(kind):
         raise TypeError(f"{kind!r} is no dataclass, Enum or model")
     return _decoder_of(kind)(msgspec.json.encode(parsed))  # a strict model takes a date as text only from JSON
 
 
-def _decode_pydantic(name: str, validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
-    cautious = rename(aliases, payload)
-    if not cautious.is_undecided:
-        return _validate_renamed(validate, aliases, payload, cautious.payload)
+def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
+    if not aliases.may_have_unread_keys(payload):
+        return validate(payload)
+    renamed = Renaming(aliases).rename(payload)
     try:
-        value = _validate_renamed(validate, aliases, payload, cautious.payload)
+        value = validate(renamed.payload)
     except ValueError as refusal:
         if _comes_from_validator(refusal):  # a repeated order must not come back as another member
             raise
+        all_renamed = Renaming(aliases, is_refused=True).rename(payload)
+        if all_renamed.payload == renamed.payload:
+            raise
+        renamed = all_renamed
         try:
-            value = validate(rename(aliases, payload, is_refused=True).payload)
+            value = validate(renamed.payload)
         except Exception as failure:  # it may only say that a validator has seen the payload before
             raise refusal from failure
-    _warn_of_undecided_union(name)
+    for field in renamed.unread:
+        warn_of_unread(field, "add that key to its validation_alias, with AliasChoices")
     return value
 
 
 def _comes_from_validator(refusal: ValueError) -> bool:
     """False if only pydantic's own checks of keys, types and constraints have failed."""
-    core = sys.modules["pydantic_core"]
+    core = pydantic_core()
     if not isinstance(refusal, core.ValidationError):
         return True
     own_checks = set(get_args(core.core_schema.ErrorType)) - {"value_error", "assertion_error"}
     return any(error["type"] not in own_checks for error in refusal.errors())
-
-
-@lru_cache(maxsize=TYPES_MAX)
-def _warn_of_undecided_union(name: str) -> None:
-    logging.getLogger("lanyinglog").warning(
-        "a union in %s may give another member, or a default in place of a stored value, because a validator hides"
-        " which member is meant: give its members' fields an alias, which is both written and read",
-        name,
-    )
-
-
-def _validate_renamed(validate: Decode, aliases: AliasMap, payload: bytes, renamed: bytes) -> Any:
-    if renamed is payload:
-        return validate(payload)
-    try:
-        return validate(renamed)
-    except (ValueError, LookupError, TypeError, AttributeError):
-        without_names = rename(aliases, payload, takes_names=False).payload
-        if without_names != renamed:  # a key of a foreign document may equal a field's name by chance
-            return validate(without_names)
-        with suppress(Exception):  # the model's own validator may expect the written keys
-            value = validate(payload)
-            if as_written(value) == json.loads(payload):
-                return value
-        raise
-
-
-def _decode_with_msgspec(kind: Any, payload: bytes) -> Any:
-    value = msgspec.json.decode(payload, type=kind, dec_hook=_decode_part)
-    _fill_defaults(value, visited=set())
-    return value
-
-
-def _fill_defaults(value: object, visited: set[int]) -> None:
-    """Replaces each `Field` that msgspec has left in ``value`` with its default, or raises `ValueError`."""
-    if id(value) in visited:  # `__post_init__` may give a child a reference to its parent
-        return
-    visited.add(id(value))
-    if isinstance(value, dict):
-        for item in value.values():
-            _fill_defaults(item, visited)
-    elif isinstance(value, list | tuple):
-        for item in value:
-            _fill_defaults(item, visited)
-    elif is_dataclass(value):
-        for field in fields(value):
-            content: Any = getattr(value, field.name, None)
-            if _is_field_info(content):
-                object.__setattr__(value, field.name, _default_of(content, value))
-            else:
-                _fill_defaults(content, visited)
-
-
-def _default_of(field_info: Any, owner: Any) -> object:
-    if field_info.is_required():
-        if field_info.exclude:  # no payload has this field, and programs read the others
-            return field_info
-        raise ValueError("a required field is missing")
-    if getattr(field_info, "default_factory_takes_validated_data", False):
-        return field_info.default_factory({field.name: getattr(owner, field.name, None) for field in fields(owner)})
-    return field_info.get_default(call_default_factory=True)
 
 
 def _decode_union(members: Sequence[Decode], payload: bytes) -> Any:
@@ -286,7 +207,7 @@ def _decode_union(members: Sequence[Decode], payload: bytes) -> Any:
             problems.append(str(error))
             continue
         try:
-            written = as_written(value)
+            written = _as_written(value)
         except (ValueError, TypeError, AttributeError):  # pydantic can't write binary bytes, or a field that is unset
             candidates.append((0, value))
             continue
@@ -310,3 +231,13 @@ def _count_shared(written: object, document: object) -> int:
     if isinstance(written, list) and isinstance(document, list):
         return sum(map(_count_shared, written, document))
     return 0
+
+
+def _as_written(value: object) -> Any:
+    """As in a publish, each item of a list or a dict is written by its own library."""
+    if isinstance(value, list | tuple):
+        return [_as_written(item) for item in value]
+    if isinstance(value, dict):
+        keys = to_builtins(dict.fromkeys(value))
+        return {key: _as_written(item) for key, item in zip(keys, value.values(), strict=False)}
+    return json.loads(json.dumps(to_builtins(value, is_published=False)))  # tuples become lists

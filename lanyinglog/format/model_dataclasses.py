@@ -1,0 +1,87 @@
+"""Reads a pydantic dataclass inside another type.
+
+Released programs rely on how msgspec reads it: msgspec runs no validator, and a validator may change or refuse a value
+that it has already converted. So msgspec gets the aliased fields under their names, and pydantic reads only what
+msgspec can't.
+"""
+
+from __future__ import annotations
+
+from dataclasses import fields, is_dataclass
+from typing import Any
+
+from lanyinglog.format.model_aliases import Field, MsgspecAliasMap, is_field_info
+from lanyinglog.format.model_delegates import Decode
+from lanyinglog.format.model_renaming import MsgspecRenaming, warn_of_unread
+from lanyinglog.format.model_schemas import Schema
+
+_MISREAD = ("_alias'", "'bytes'", "'serialization'", "'ser_json_", "'tz_", "'now_op'")
+"""Words in a schema, for which msgspec may refuse or misread what pydantic has written."""
+
+
+def is_misread_by_msgspec(kind: Any) -> bool:
+    """Whether a pydantic dataclass has a `Field`, an alias, bytes, a serializer or a time limit."""
+    _ = kind.__pydantic_validator__.validate_json  # completes a deferred class, which has no schema before
+    if any(is_field_info(field.default) for field in kind.__dataclass_fields__.values()):
+        return True
+    schema = repr(kind.__pydantic_core_schema__)
+    return any(word in schema for word in _MISREAD)
+
+
+class DataclassReader:
+    def __init__(self, with_msgspec: Decode, with_pydantic: Decode, schema: Schema) -> None:
+        self._with_msgspec = with_msgspec
+        self._with_pydantic = with_pydantic
+        self._aliases = MsgspecAliasMap(schema)
+
+    def decode(self, payload: bytes) -> Any:
+        try:
+            return self._decode_with_msgspec(payload)
+        except (ValueError, TypeError, AttributeError) as error:  # `__post_init__` may use a `Field` for its default
+            refusal = str(error)
+        try:
+            return self._with_pydantic(payload)
+        except ValueError:
+            raise
+        except Exception as failure:  # a validator may fail in any way on a payload that is invalid
+            raise ValueError(f"{refusal}; a validator has failed with {failure!r}") from failure
+
+    def _decode_with_msgspec(self, payload: bytes) -> Any:
+        unread: set[Field] = set()
+        if self._aliases.may_have_unread_keys(payload):
+            payload, unread = MsgspecRenaming(self._aliases).rename(payload)
+        value = self._with_msgspec(payload)
+        _fill_defaults(value, visited=set())
+        for field in unread:
+            warn_of_unread(field, "make its class a BaseModel, or read the payload as a RootModel")
+        return value
+
+
+def _fill_defaults(value: object, visited: set[int]) -> None:
+    """Replaces each `Field` that msgspec has left in ``value`` with its default, or raises `ValueError`."""
+    if id(value) in visited:  # `__post_init__` may give a child a reference to its parent
+        return
+    visited.add(id(value))
+    if isinstance(value, dict):
+        for item in value.values():
+            _fill_defaults(item, visited)
+    elif isinstance(value, list | tuple):
+        for item in value:
+            _fill_defaults(item, visited)
+    elif is_dataclass(value):
+        for field in fields(value):
+            content: Any = getattr(value, field.name, None)
+            if is_field_info(content):
+                object.__setattr__(value, field.name, _default_of(content, value))
+            else:
+                _fill_defaults(content, visited)
+
+
+def _default_of(field_info: Any, owner: Any) -> object:
+    if field_info.is_required():
+        if field_info.exclude:  # no payload has this field, and programs read the others
+            return field_info
+        raise ValueError("a required field is missing")
+    if getattr(field_info, "default_factory_takes_validated_data", False):
+        return field_info.default_factory({field.name: getattr(owner, field.name, None) for field in fields(owner)})
+    return field_info.get_default(call_default_factory=True)

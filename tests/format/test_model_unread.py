@@ -1,0 +1,197 @@
+"""Fields that only the application's code could tell from their defaults. They are read as pydantic reads them."""
+
+from datetime import datetime, timedelta, timezone
+from typing import Annotated, Any, Literal
+
+import pydantic
+import pytest
+from pydantic import AliasChoices, BaseModel, Field
+
+from lanyinglog.format.content import as_json, encode_payload
+
+
+def read_back(value, kind=None):
+    payload, _ = encode_payload(value, None)
+    return as_json(payload, 1, kind or type(value))
+
+
+def job_with(hook, calls, **aliases):
+    """A model whose ``hook`` converts the default of `seconds`, so that validating a stored default would change it."""
+
+    def in_milliseconds(seconds):
+        calls.append(hook)
+        return 1_000 * seconds
+
+    class Plain(BaseModel):
+        factor: int = 1_000
+        seconds: int = Field(30, **aliases)
+
+    class WithSerializer(Plain):
+        @pydantic.field_serializer("seconds")
+        def write(self, seconds):
+            calls.append(hook)
+            return self.factor * seconds
+
+    class WithModelValidator(Plain):
+        @pydantic.model_validator(mode="after")
+        def convert(self):
+            self.seconds = in_milliseconds(self.seconds)
+            return self
+
+    class WithPostInit(Plain):
+        def model_post_init(self, context):
+            self.seconds = in_milliseconds(self.seconds)
+
+    class WithValidatedDefault(Plain, validate_default=True):
+        @pydantic.field_validator("seconds")
+        @classmethod
+        def convert(cls, seconds, info):
+            calls.append(hook)
+            return info.data["factor"] * seconds
+
+    class WithDependentFactory(Plain):
+        seconds: Annotated[int, pydantic.AfterValidator(in_milliseconds)] = Field(
+            default_factory=lambda fields: fields["factor"], **aliases
+        )
+
+    return {
+        "serializer": WithSerializer,
+        "model validator": WithModelValidator,
+        "post_init": WithPostInit,
+        "validated default": WithValidatedDefault,
+        "factory": WithDependentFactory,
+    }[hook]
+
+
+HOOKS = ["serializer", "model validator", "post_init", "validated default", "factory"]
+
+
+@pytest.mark.parametrize("hook", HOOKS)
+def test_a_converted_default_comes_back_and_no_code_runs_more_often(hook):
+    calls = []
+    job = job_with(hook, calls, serialization_alias="Seconds")
+    published = job()
+    payload, _ = encode_payload(published, None)
+    calls.clear()
+    job.model_validate_json(payload)
+    by_pydantic = calls.copy()
+    calls.clear()
+    assert as_json(payload, 1, job) == published
+    assert calls == by_pydantic
+
+
+@pytest.mark.parametrize("hook", HOOKS)
+def test_a_value_that_stays_unread_gives_one_warning(hook, caplog):
+    job = job_with(hook, [], serialization_alias="Seconds")
+    for _ in range(2):
+        assert read_back(job(seconds=5)) == job()
+    (warning,) = caplog.messages
+    assert warning.startswith(f"{job.__name__}.seconds does not read the value that is stored under 'Seconds'")
+
+
+@pytest.mark.parametrize("hook", HOOKS)
+def test_the_remedy_of_the_warning_reads_the_value(hook, caplog):
+    job = job_with(hook, [], serialization_alias="Seconds", validation_alias=AliasChoices("seconds", "Seconds"))
+    assert as_json(b'{"Seconds":5}', 1, job) == job(seconds=5)
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize("has_before_validator", [False, True])
+@pytest.mark.parametrize("hook", HOOKS)
+def test_all_values_move_beside_a_required_one(hook, has_before_validator, caplog):
+    class Job(job_with(hook, [], serialization_alias="Seconds")):
+        job_id: int = Field(serialization_alias="jobId")
+        if has_before_validator:
+            unchanged = pydantic.model_validator(mode="before")(staticmethod(lambda given: given))
+
+    assert as_json(b'{"jobId":1,"Seconds":5}', 1, Job) == Job(job_id=1, seconds=5)
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "default"),
+    [
+        (Any, (1, 2)),
+        (int, "5"),
+        (datetime, datetime(2027, 1, 5, tzinfo=timezone(timedelta(hours=8), "Hefei"))),
+        (dict[str, Any], {"days": {"Monday", "Friday", "Sunday"}}),
+    ],
+)
+@pytest.mark.parametrize("has_factory", [False, True])
+def test_a_default_keeps_what_json_does_not_show(has_factory, kind, default, caplog):
+    source = {"default_factory": lambda: default} if has_factory else {"default": default}
+    settings = pydantic.create_model("Settings", setting=(kind, Field(**source, serialization_alias="Setting")))
+    payload = settings().model_dump_json(by_alias=True, warnings=False).encode()
+    assert repr(as_json(payload, 1, settings)) == repr(settings())
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize(
+    ("days", "order", "is_default"), [("[1,2]", "[1,2]", True), ("[2,1]", "[1,2]", True), ("[1,2]", "[2,1]", False)]
+)
+def test_only_a_set_in_a_default_may_have_another_order(days, order, is_default):
+    default = {"days": {1, 2}, "order": [1, 2]}
+    settings = pydantic.create_model("Settings", plan=(Any, Field(default, serialization_alias="Plan")))
+    payload = f'{{"Plan":{{"days":{days},"order":{order}}}}}'.encode()
+    assert (as_json(payload, 1, settings).plan == default) is is_default
+
+
+def test_a_key_that_another_field_reads_stays_with_that_field(caplog):
+    class Shifted(BaseModel):
+        a: int = Field(0, serialization_alias="b")
+        b: int = Field(0, serialization_alias="c")
+
+    assert read_back(Shifted(a=1, b=2)) == Shifted(b=1)
+    assert sorted(warning.split()[0] for warning in caplog.messages) == ["Shifted.a", "Shifted.b"]
+
+
+def test_a_value_that_two_members_may_have_written_stays(caplog):
+    class Sale(BaseModel):
+        id: int = 0
+
+    class Refund(BaseModel):
+        sale_id: int = Field(0, serialization_alias="id")
+
+    envelope = pydantic.create_model("Envelope", event=(Refund | Sale, ...))
+    assert read_back(envelope(event=Refund(sale_id=5))).event == Sale(id=5)
+    assert [warning.split()[0] for warning in caplog.messages] == ["Refund.sale_id"]
+
+
+@pytest.mark.parametrize("discriminator", [None, "kind"])
+def test_a_renamed_tag_selects_its_member_beside_a_validator(discriminator, caplog):
+    class Paid(BaseModel):
+        kind: Literal["paid"] = Field("paid", serialization_alias="type")
+        cents: Annotated[int, pydantic.AfterValidator(abs)] = 0
+
+    class Refunded(Paid):
+        kind: Literal["refunded"] = Field("refunded", serialization_alias="type")
+
+    envelope = pydantic.create_model("Envelope", event=(Paid | Refunded, Field(discriminator=discriminator)))
+    assert read_back(envelope(event=Refunded())).event == Refunded()
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize("has_slots", [False, True])
+def test_a_nested_dataclass_is_built_once_and_keeps_its_values(has_slots):
+    built = []
+
+    @pydantic.dataclasses.dataclass(slots=has_slots)
+    class Bill:
+        cents: Annotated[int, pydantic.AfterValidator(lambda euros: 100 * euros)] = Field(alias="Cents")
+        tags: list[str] = Field(default_factory=list, alias="Tags")
+
+        def __post_init__(self):
+            built.append(self.cents)
+
+    bills = [Bill(Cents=5, Tags=["tea"])]
+    assert read_back(bills, list[Bill]) == bills
+    assert built == [500, 500]
+
+
+def test_a_nested_dataclass_keeps_a_default_that_its_serializer_converts(caplog):
+    @pydantic.dataclasses.dataclass
+    class Job:
+        seconds: Annotated[int, pydantic.PlainSerializer(lambda seconds: 1_000 * seconds)] = Field(30, alias="ms")
+
+    assert read_back([Job()], list[Job]) == [Job()]
+    assert [warning.split()[0] for warning in caplog.messages] == ["Job.seconds"]
