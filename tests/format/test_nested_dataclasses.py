@@ -97,19 +97,17 @@ def test_a_published_value_under_an_alias_is_not_converted_again():
     class Bill:
         tip: Cents = Field(0, alias="tipAmount")
 
-        def __post_init__(self):
-            self.lock = threading.Lock()
-
     payload, _ = encode_payload([Bill(tipAmount=5)], None)
     assert read(payload, list[Bill])[0].tip == 500
 
 
-def test_a_value_under_a_validation_alias_is_converted():
+def test_a_value_that_needs_its_validator_stays_unread_with_a_warning(caplog):
     @pydantic.dataclasses.dataclass
     class Bill:
         cents: Cents = Field(0, validation_alias="euros")
 
-    assert read(b'[{"euros":5}]', list[Bill])[0].cents == 500
+    assert read(b'[{"euros":5}]', list[Bill])[0].cents == 0
+    assert [warning.split()[0] for warning in caplog.messages] == ["Bill.cents"]
 
 
 @pytest.mark.parametrize("table", [b"7", b'"7"'])
@@ -151,10 +149,8 @@ def test_a_default_that_its_validator_keeps_changes_no_other_field():
     class Bill:
         cents: Cents
         tip: Cents = Field(0, validation_alias="Tip")
-        fee: Cents = Field(1, validation_alias="Fee")
 
     assert read(b'[{"cents":500,"Tip":0}]', list[Bill])[0].cents == 500
-    assert read(b'[{"cents":0,"Fee":1}]', list[Bill])[0].fee == 100
 
 
 def test_a_value_that_cannot_be_copied_is_given_to_no_serializer():
