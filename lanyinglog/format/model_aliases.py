@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -13,11 +13,11 @@ from typing import Any
 
 from lanyinglog.format.model_defaults import Default
 from lanyinglog.format.model_documents import ABSENT, KeyPath, value_at
-from lanyinglog.format.model_schemas import NO_SCHEMAS, OBJECTS, Definitions, Schema, parts_of
+from lanyinglog.format.model_schemas import OBJECTS, Definitions, Schema, children_of, parts_of
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Field:
+class AliasedField:
     owner: str
     name: str
     schema: Schema
@@ -25,7 +25,7 @@ class Field:
     """The key that pydantic writes."""
     read: list[KeyPath]
     """Where the reading library looks for the field."""
-    unread: list[str]
+    unread_keys: list[str]
     """The other keys under which a payload can have it."""
     is_required: bool
     default: Default | None
@@ -41,7 +41,7 @@ class Field:
 class ObjectKeys:
     """The keys of one model, dataclass or `TypedDict`."""
 
-    fields: list[Field]
+    fields: list[AliasedField]
     computed: set[str]
     extra: str
     """What happens to an unknown key: "ignore", "allow" or "forbid"."""
@@ -50,36 +50,41 @@ class ObjectKeys:
     def read(self) -> set[str | int]:
         return {path[0] for field in self.fields for path in field.read}
 
-    def sources_in(self, stored: dict[str, Any]) -> dict[Field, KeyPath]:
+    @cached_property
+    def _written(self) -> set[str]:
+        return {key for field in self.fields for key in (field.written, *field.unread_keys)} | self.computed
+
+    def sources_in(self, stored: dict[str, Any]) -> dict[AliasedField, KeyPath]:
         """Where ``stored`` has each field. A key that is read comes first, unless the object has the written form."""
-        sources: dict[Field, KeyPath] = {}
+        sources: dict[AliasedField, KeyPath] = {}
         for field in self.fields:
             for path in field.read:
                 if value_at(stored, path) is not ABSENT:
                     sources.setdefault(field, path)
-        written: dict[Field, KeyPath] = {}
+        written: dict[AliasedField, KeyPath] = {}
         for field in self.fields:
-            if field.written in stored and (field.written in field.unread or (field.written,) in field.read):
+            if field.written in stored and (field.written in field.unread_keys or (field.written,) in field.read):
                 written[field] = (field.written,)
         if set(sources.values()) < set(written.values()):  # one field may be written under the key that another reads
             sources = written
         taken = {source[0] for source in sources.values()}
         for field in self.fields:
-            for key in field.unread:
+            for key in field.unread_keys:
                 if field not in sources and key in stored and key not in taken:
                     sources[field] = (key,)
                     taken.add(key)
         return sources
 
-    def are_shared_by(self, unread: dict[Field, str]) -> bool:
-        """Whether another field reads the key that one of these fields is stored under, or is read from."""
-        for field, key in unread.items():
-            others = {path for other in self.fields if other is not field for path in other.read}
-            if not others.isdisjoint([(key,), *field.read]):
-                return True
-        return False
+    def is_read_by_another(self, field: AliasedField, stored_key: str) -> bool:
+        """Whether another field reads ``stored_key``, or a key that ``field`` reads."""
+        others = {path for other in self.fields if other is not field for path in other.read}
+        return not others.isdisjoint([(stored_key,), *field.read])
 
-    def unknown_in(self, stored: dict[str, Any], sources: dict[Field, KeyPath]) -> set[str]:
+    def is_foreign(self, stored: dict[str, Any]) -> bool:
+        """Whether ``stored`` has a key that a publish of this type does not write."""
+        return not self._written.issuperset(stored)
+
+    def unknown_in(self, stored: dict[str, Any], sources: dict[AliasedField, KeyPath]) -> set[str]:
         return stored.keys() - {source[0] for source in sources.values()} - self.computed
 
 
@@ -90,9 +95,9 @@ class AliasMap:
         self.schema = schema
         self.definitions: Definitions = {}
         self._objects: dict[int, ObjectKeys] = {}
-        self._search_terms: set[bytes] = set()
+        self._search_terms: defaultdict[bytes, set[AliasedField]] = defaultdict(set)
         self._has_part: dict[tuple[int, object], bool] = {}
-        self._collect(schema, {})
+        self._collect()
 
     def keys_of(self, schema: Schema) -> ObjectKeys:
         return self._objects[id(schema)]
@@ -100,6 +105,10 @@ class AliasMap:
     def may_have_unread_keys(self, payload: bytes) -> bool:
         """A quick test that saves parsing the payload."""
         return any(term in payload for term in self._search_terms)
+
+    def fields_named_in(self, payload: bytes) -> set[AliasedField]:
+        """The fields that ``payload`` may have under a key that is not read."""
+        return {field for term, fields in self._search_terms.items() if term in payload for field in fields}
 
     def has_unread_keys(self, schema: Schema) -> bool:
         return self.has_part(schema, self._is_object_with_unread_keys)
@@ -113,28 +122,27 @@ class AliasMap:
 
     def _is_object_with_unread_keys(self, schema: Schema) -> bool:
         keys = self._objects.get(id(schema))
-        return keys is not None and any(field.unread for field in keys.fields)
+        return keys is not None and any(field.unread_keys for field in keys.fields)
 
-    def _collect(self, part: object, owner: Schema) -> None:
-        if isinstance(part, list | tuple):
-            for child in part:
-                self._collect(child, owner)
-        elif isinstance(part, dict) and isinstance(part.get("type"), str):
-            self._collect_schema(part, owner)
-        elif isinstance(part, dict):
-            self._collect(list(part.values()), owner)
+    def _collect(self) -> None:
+        """Each part is visited with the schema of its class, which has the settings."""
+        pending: list[tuple[Schema, Schema]] = [(self.schema, {})]
+        while pending:
+            schema, owner = pending.pop()
+            if "ref" in schema:
+                self.definitions[schema["ref"]] = schema
+            if schema["type"] in ("model", "dataclass", "typed-dict"):
+                owner = schema
+            if schema["type"] in OBJECTS:
+                self._add_object(schema, owner)
+            pending += [(child, owner) for child in children_of(schema)]
 
-    def _collect_schema(self, schema: Schema, owner: Schema) -> None:
-        """``owner`` is the schema of the enclosing class, which has the settings."""
-        if "ref" in schema:
-            self.definitions[schema["ref"]] = schema
-        if schema["type"] in ("model", "dataclass", "typed-dict"):
-            owner = schema
-        if schema["type"] in OBJECTS:
-            keys = self._objects[id(schema)] = self._keys_of(schema, owner)
-            for field in keys.fields:
-                self._search_terms.update(*map(_search_terms, field.unread))
-        self._collect([child for key, child in schema.items() if key not in NO_SCHEMAS], owner)
+    def _add_object(self, schema: Schema, owner: Schema) -> None:
+        keys = self._objects[id(schema)] = self._keys_of(schema, owner)
+        for field in keys.fields:
+            for key in field.unread_keys:
+                for term in _search_terms(key):
+                    self._search_terms[term].add(field)
 
     def _keys_of(self, schema: Schema, owner: Schema) -> ObjectKeys:
         computed = {field.get("alias") or field["property_name"] for field in schema.get("computed_fields", ())}
@@ -158,25 +166,25 @@ def is_field_info(value: object) -> bool:
     return type(value).__name__ == "FieldInfo"
 
 
-def _read_by_name(field: Field, owner: Any) -> Field:
+def _read_by_name(field: AliasedField, owner: Any) -> AliasedField:
     aliases = [str(path[0]) for path in field.read if len(path) == 1]
     return replace(
         field,
         read=[(field.name,)],
-        unread=[key for key in (*field.unread, *aliases) if key != field.name],
-        has_unusable_default=is_field_info(_declared_default(owner, field.name)),
+        unread_keys=[key for key in (*field.unread_keys, *aliases) if key != field.name],
+        has_unusable_default=has_unusable_default(owner, field.name),
     )
 
 
-def _declared_default(owner: Any, name: str) -> object:
-    """What a field of a dataclass has if msgspec finds no value. Without slots, that is the class's attribute."""
-    attribute = getattr(owner, name, None)
-    if not isinstance(attribute, MemberDescriptorType):
-        return attribute
-    return owner.__dataclass_fields__[name].default
+def has_unusable_default(dataclass: Any, name: str) -> bool:
+    """Whether msgspec gives a field without a value the result of pydantic's `Field`, and not the default in it."""
+    default = getattr(dataclass, name, None)
+    if isinstance(default, MemberDescriptorType):  # a slot
+        default = dataclass.__dataclass_fields__[name].default
+    return is_field_info(default)
 
 
-def _fields_of(schema: Schema, owner: Schema, definitions: Definitions) -> Iterator[Field]:
+def _fields_of(schema: Schema, owner: Schema, definitions: Definitions) -> Iterator[AliasedField]:
     config = owner.get("config", {})
     fields = schema["fields"]
     if isinstance(fields, list):
@@ -196,13 +204,13 @@ def _fields_of(schema: Schema, owner: Schema, definitions: Definitions) -> Itera
         default = None
         if field["schema"].keys() & {"default", "default_factory"}:  # with `OnErrorOmit`, a "default" has neither
             default = Default(field["schema"], config, definitions)
-        yield Field(
+        yield AliasedField(
             owner=getattr(owner.get("cls"), "__name__", "TypedDict"),
             name=name,
             schema=field["schema"],
             written=written,
             read=read,
-            unread=[key for key in stored_under if (key,) not in read],
+            unread_keys=[key for key in stored_under if (key,) not in read],
             is_required=_is_required(field, schema),
             default=default,
         )

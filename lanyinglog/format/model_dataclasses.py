@@ -10,22 +10,27 @@ from __future__ import annotations
 from dataclasses import fields, is_dataclass
 from typing import Any
 
-from lanyinglog.format.model_aliases import Field, MsgspecAliasMap, is_field_info
+from lanyinglog.format.model_aliases import AliasedField, AliasMap, MsgspecAliasMap, has_unusable_default, is_field_info
 from lanyinglog.format.model_delegates import Decode
 from lanyinglog.format.model_renaming import MsgspecRenaming, warn_of_unread
 from lanyinglog.format.model_schemas import Schema
 
-_MISREAD = ("_alias'", "'bytes'", "'serialization'", "'ser_json_", "'tz_", "'now_op'")
-"""Words in a schema, for which msgspec may refuse or misread what pydantic has written."""
+_MISREAD_KEYS = ("now_op", "serialization", "serialization_alias", "tz_constraint", "validation_alias")
 
 
-def is_misread_by_msgspec(kind: Any) -> bool:
-    """Whether a pydantic dataclass has a `Field`, an alias, bytes, a serializer or a time limit."""
-    _ = kind.__pydantic_validator__.validate_json  # completes a deferred class, which has no schema before
-    if any(is_field_info(field.default) for field in kind.__dataclass_fields__.values()):
+def is_misread_by_msgspec(dataclass: Any) -> bool:
+    """Whether msgspec may refuse or misread what pydantic has written for this class."""
+    _ = dataclass.__pydantic_validator__.validate_json  # completes a deferred class, which has no schema before
+    schema = dict(dataclass.__pydantic_core_schema__)
+    return AliasMap(schema).has_part(schema, _is_misread_part)
+
+
+def _is_misread_part(part: Schema) -> bool:
+    if part["type"] == "bytes" or any(key in part for key in _MISREAD_KEYS):
         return True
-    schema = repr(kind.__pydantic_core_schema__)
-    return any(word in schema for word in _MISREAD)
+    if any(setting.startswith("ser_json_") for setting in part.get("config", ())):
+        return True
+    return part["type"] == "dataclass" and any(has_unusable_default(part["cls"], name) for name in part["fields"])
 
 
 class DataclassReader:
@@ -47,12 +52,12 @@ class DataclassReader:
             raise ValueError(f"{refusal}; a validator has failed with {failure!r}") from failure
 
     def _decode_with_msgspec(self, payload: bytes) -> Any:
-        unread: set[Field] = set()
+        unread_fields: set[AliasedField] = set()
         if self._aliases.may_have_unread_keys(payload):
-            payload, unread = MsgspecRenaming(self._aliases).rename(payload)
+            payload, unread_fields = MsgspecRenaming(self._aliases).rename(payload)
         value = self._with_msgspec(payload)
         _fill_defaults(value, visited=set())
-        for field in unread:
+        for field in unread_fields:
             warn_of_unread(field, "make its class a BaseModel, or read the payload as a RootModel")
         return value
 

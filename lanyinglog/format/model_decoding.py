@@ -21,9 +21,12 @@ import msgspec
 from lanyinglog.format.model_aliases import AliasMap
 from lanyinglog.format.model_dataclasses import DataclassReader, is_misread_by_msgspec
 from lanyinglog.format.model_delegates import Decode, Delegate, decoder_with_delegates, delegate_to
-from lanyinglog.format.model_renaming import Renaming, warn_of_unread
+from lanyinglog.format.model_renaming import Renamed, Renaming, warn_of_unread
 from lanyinglog.format.model_schemas import pydantic_core
 from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
+
+_UNEXPECTED_INPUT = (AttributeError, LookupError, TypeError)
+"""How a validator fails on a value that it was not written for. pydantic does not catch these."""
 
 
 def decode_model(payload: bytes, kind: Any) -> Any:
@@ -36,7 +39,7 @@ def decode_model(payload: bytes, kind: Any) -> Any:
 
 def _decoder_of(kind: Any) -> Decode:
     if isinstance(kind, type):
-        return _cached_decoder(kind, "")
+        return _cached_decoder(kind, getattr(kind, "__pydantic_validator__", None))
     try:
         hash(kind)
     except TypeError:  # `Annotated` takes any object
@@ -45,8 +48,8 @@ def _decoder_of(kind: Any) -> Decode:
 
 
 @lru_cache(maxsize=TYPES_MAX)
-def _cached_decoder(kind: Any, spelling: str) -> Decode:
-    """``spelling`` is in the key because ``A | B`` equals ``B | A``, although the order decides a tie."""
+def _cached_decoder(kind: Any, version: object) -> Decode:
+    """``version`` tells equal types apart: the order of a union decides a tie, and `model_rebuild` changes a model."""
     return _new_decoder(kind)
 
 
@@ -169,21 +172,34 @@ def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any
         return validate(payload)
     renamed = Renaming(aliases).rename(payload)
     try:
-        value = validate(renamed.payload)
+        return _validate_renamed(validate, payload, renamed)
     except ValueError as refusal:
         if _comes_from_validator(refusal):  # a repeated order must not come back as another member
+            _warn_of_unread_fields(renamed)
             raise
-        all_renamed = Renaming(aliases, is_refused=True).rename(payload)
+        all_renamed = Renaming(aliases, is_second_try=True).rename(payload)
         if all_renamed.payload == renamed.payload:
             raise
-        renamed = all_renamed
         try:
-            value = validate(renamed.payload)
+            return _validate_renamed(validate, payload, all_renamed)
         except Exception as failure:  # it may only say that a validator has seen the payload before
             raise refusal from failure
-    for field in renamed.unread:
-        warn_of_unread(field, "add that key to its validation_alias, with AliasChoices")
+
+
+def _validate_renamed(validate: Decode, payload: bytes, renamed: Renamed) -> Any:
+    try:
+        value = validate(renamed.payload)
+    except _UNEXPECTED_INPUT as failure:
+        if renamed.payload is payload:
+            raise
+        raise ValueError(f"a validator has failed with {failure!r}") from failure
+    _warn_of_unread_fields(renamed)
     return value
+
+
+def _warn_of_unread_fields(renamed: Renamed) -> None:
+    for field in renamed.unread_fields:
+        warn_of_unread(field, "add that key to its validation_alias, with AliasChoices")
 
 
 def _comes_from_validator(refusal: ValueError) -> bool:
@@ -205,6 +221,9 @@ def _decode_union(members: Sequence[Decode], payload: bytes) -> Any:
             value = decode(payload)
         except ValueError as error:
             problems.append(str(error))
+            continue
+        except _UNEXPECTED_INPUT as failure:
+            problems.append(f"a validator has failed with {failure!r}")
             continue
         try:
             written = _as_written(value)

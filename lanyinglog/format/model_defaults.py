@@ -32,6 +32,9 @@ class _Written(NamedTuple):
     as_json: object
     survives_validation: bool
 
+    def equals(self, stored: object) -> bool:
+        return _is_same(stored, self.as_json, self.as_python)
+
 
 class Default:
     """The default of the field ``schema``, in a model with the settings ``config``."""
@@ -52,17 +55,18 @@ class Default:
         """Whether the field should get its default for ``stored``."""
         if stored is None and self._is_null_for_default:
             return True
-        if self._written is None:
+        if self._written is None or not self._written.equals(stored):
             return False
-        if self._written.survives_validation and not self._is_constant:  # the factory's next result may differ
+        if self._is_constant:
+            return True
+        if self._written.survives_validation:
             return False
-        return _is_same(stored, self._written.as_json, self._written.as_python)
+        current = self._write_sample()  # the factory's result may have changed since, as the date does
+        return current is not None and current.equals(stored)
 
     def is_read_from(self, stored: object) -> bool:
         """Whether validation turns ``stored`` into the default itself, so that the field can just as well read it."""
-        if self._written is None or not self._written.survives_validation:
-            return False
-        return _is_same(stored, self._written.as_json, self._written.as_python)
+        return self._written is not None and self._written.survives_validation and self._written.equals(stored)
 
     def field_refuses(self, stored: object) -> bool:
         """Whether ``stored`` can't replace the default. False also if only the application's validator could tell."""
@@ -77,6 +81,10 @@ class Default:
     @cached_property
     def _validator(self) -> Any:
         return pydantic_core().SchemaValidator(standalone(self._schema["schema"], self._definitions), self._config)
+
+    @cached_property
+    def _serializer(self) -> Any:
+        return pydantic_core().SchemaSerializer(standalone(self._schema["schema"], self._definitions), self._config)
 
     @cached_property
     def _is_null_for_default(self) -> bool:
@@ -99,19 +107,18 @@ class Default:
         is_validated = self._schema.get("validate_default", self._config.get("validate_default"))
         if self._has_validator and (is_validated or not self._is_constant):
             return None
+        return self._write_sample()
+
+    def _write_sample(self) -> _Written | None:
+        """One result of a factory shows whether it gives what the field's type reads."""
         with suppress(Exception):  # a factory may need the publisher's environment, and a default may be any object
-            return self._write(self._sample())
+            if self._factory is None:
+                return self._write(self._schema["default"])
+            return self._write(self._factory())
         return None
 
-    def _sample(self) -> object:
-        """One result of a factory shows whether it gives what the field's type reads."""
-        if self._factory is None:
-            return self._schema["default"]
-        return self._factory()
-
     def _write(self, default: object) -> _Written:
-        schema = standalone(self._schema["schema"], self._definitions)
-        serializer = pydantic_core().SchemaSerializer(schema, self._config)
+        serializer = self._serializer
         as_python = serializer.to_python(default, by_alias=True, round_trip=True, warnings=False)
         as_json = serializer.to_python(default, mode="json", by_alias=True, round_trip=True, warnings=False)
         survives_validation = False

@@ -8,7 +8,8 @@ Released programs rely on each read that is right without renaming. Hence:
 1. A value moves only if its field would otherwise be missing, or would get a default that differs from the value.
 2. The walk calls no validator and no serializer of the application. Where only these could tell whether the first rule
    applies, the value stays, and its field is reported.
-3. A payload that pydantic has refused can't be read any worse, so then every value moves.
+3. If an object would be refused as it is stored, no field of it is right, and all of its values move.
+4. A key that equals a field's name can do so by chance, so it stays in an object that has other keys than a publish.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from enum import Enum, auto
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_aliases import AliasMap, Field, ObjectKeys
+from lanyinglog.format.model_aliases import AliasedField, AliasMap, ObjectKeys
 from lanyinglog.format.model_documents import KeyPath, parse, value_at, with_values, write
 from lanyinglog.format.model_schemas import (
     OBJECTS,
@@ -37,26 +38,25 @@ from lanyinglog.format.models import TYPES_MAX
 class Renamed(NamedTuple):
     payload: bytes
     """The given object itself, if no value moves."""
-    unread: set[Field]
+    unread_fields: set[AliasedField]
     """The fields whose values stay under keys that are not read."""
 
 
 @lru_cache(maxsize=TYPES_MAX)
-def warn_of_unread(field: Field, remedy: str) -> None:
+def warn_of_unread(field: AliasedField, remedy: str) -> None:
     logging.getLogger("lanyinglog").warning(
         "%s.%s does not read the value that is stored under %r, and may get its default instead: %s",
         field.owner,
         field.name,
-        field.unread[0],
+        field.unread_keys[0],
         remedy,
     )
 
 
 class _Action(Enum):
     MOVE = auto()
-    DROP = auto()
-    """The value stands for the default."""
-    LEAVE = auto()
+    USE_DEFAULT = auto()
+    LEAVE_UNREAD = auto()
 
 
 class _Scope(NamedTuple):
@@ -66,12 +66,12 @@ class _Scope(NamedTuple):
     """A validator gets the stored keys, and may read or supply any field."""
     values_may_be_converted: bool = False
     """A validator or a serializer may have turned a default into the stored value."""
-    is_refused: bool = False
-    """The object can't be read as it is stored."""
+    moves_all: bool = False
+    """The value can't be read as it is stored."""
     is_union_member: bool = False
-    """A tag has to move even if it is the default."""
+    """The value is in a member of a union, so its tag moves even if that is the default."""
     moves_defaults: bool = False
-    """pydantic selects a union's member by the number of fields that it finds."""
+    """All defaults move that validation leaves unchanged, because pydantic selects a member by the fields it finds."""
 
 
 class Renaming:
@@ -80,24 +80,24 @@ class Renaming:
     opaque: tuple[str, ...] = ("any", "function-plain")
     """The types of schema at which the walk stops."""
 
-    def __init__(self, aliases: AliasMap, *, is_refused: bool = False) -> None:
-        """``is_refused`` says that pydantic has refused the payload."""
+    def __init__(self, aliases: AliasMap, *, is_second_try: bool = False) -> None:
+        """A second try follows a refusal, and also moves the keys that a validator could have used."""
         self._aliases = aliases
-        self._is_refused = is_refused
-        self._members = MemberSearch(aliases, trusts_validators=not is_refused)
-        self._unread: set[Field] = set()
+        self._is_second_try = is_second_try
+        self._members = MemberSearch(aliases, trusts_validators=not is_second_try)
+        self._unread_fields: set[AliasedField] = set()
         # Without these results, a recursive union takes exponential time. Each keeps its value, and so its id, alive.
         self._unions: dict[tuple[int, int, _Scope], tuple[object, object]] = {}
 
     def rename(self, payload: bytes) -> Renamed:
         try:
             document = parse(payload.decode())
-            renamed = self._walk(document, self._aliases.schema, _Scope(is_refused=self._is_refused))
+            renamed = self._walk(document, self._aliases.schema, _Scope(moves_all=self._is_second_try))
             if renamed != document:
                 payload = write(renamed)
         except (ValueError, RecursionError):  # the reader either names the fault, or has higher limits than the walk
-            return Renamed(payload, set())
-        return Renamed(payload, self._unread)
+            return Renamed(payload, self._aliases.fields_named_in(payload))
+        return Renamed(payload, self._unread_fields)
 
     def _walk(self, value: Any, schema: Schema | None, scope: _Scope) -> Any:
         """Returns ``value`` with its keys renamed, and leaves the given one unchanged."""
@@ -149,25 +149,31 @@ class Renaming:
         return self._unions[key][1]
 
     def _renamed_for_members(self, value: object, union: Schema, scope: _Scope) -> object:
-        """Renames ``value`` only in a way on which all members that may get it agree."""
+        """Renames ``value`` for its only possible member, or as all possible members agree, or else not at all."""
         tagged = tagged_member(value, union)
         if tagged is not None:
             return self._walk(value, tagged, scope)
         writers = self._members.writers(value, union)
-        if not writers:
+        if not any(map(self._aliases.has_unread_keys, writers)):
             return value
         scope = scope._replace(is_union_member=True, moves_defaults=False)
         renamed = self._walk(value, writers[0], scope)
-        if renamed != value or not self._has_own_rules(union):
+        loses_values = renamed != value
+
+        # Only one member is possible. Its defaults help pydantic to select it, but could upset a choice that is right.
+        if loses_values or not self._has_own_rules(union):
             with_defaults = self._walk(value, writers[0], scope._replace(moves_defaults=True))
             if not self._members.rivals(value, with_defaults, union):
                 return with_defaults
-        if renamed == value and len(self._members.readers(value, union)) == 1:
+        if not loses_values and len(self._members.readers(value, union)) == 1:
             return value
+
+        # Several members are possible, and pydantic can choose if they all need the same keys.
         rivals = self._members.rivals(value, renamed, union)
-        if renamed != value and all(self._walk(value, rival, scope) == renamed for rival in rivals):
+        if loses_values and all(self._walk(value, rival, scope) == renamed for rival in rivals):
             return renamed
-        for writer in writers:  # this walk only reports the fields
+
+        for writer in writers:  # this walk changes nothing, and reports the fields
             self._walk(value, writer, scope._replace(keys_may_be_used=True, moves_defaults=True))
         return value
 
@@ -177,32 +183,40 @@ class Renaming:
 
     def _object(self, stored: dict[str, Any], keys: ObjectKeys, scope: _Scope) -> dict[str, Any]:
         sources = keys.sources_in(stored)
-        unread = {field: str(source[0]) for field, source in sources.items() if source not in field.read}
-        if unread and self._is_refused_as_stored(stored, unread, keys):
-            scope = scope._replace(is_refused=True)
+        misplaced = {field: str(source[0]) for field, source in sources.items() if source not in field.read}
+        if misplaced and self._is_refused_as_stored(stored, misplaced, keys):
+            scope = scope._replace(moves_all=True)
         renamed = dict(stored)
         for field, source in sources.items():
-            if field not in unread and len(source) == 1:
+            if field not in misplaced and len(source) == 1:
                 renamed[str(source[0])] = self._walk(value_at(stored, source), field.schema, scope)
-        if not unread:
+        if not misplaced:
+            return renamed
+        if not scope.moves_all and any(keys.is_read_by_another(field, key) for field, key in misplaced.items()):
+            self._unread_fields.update(misplaced)  # a move could change the value of another field
             return renamed
 
-        has_unknown_keys = bool(keys.unknown_in(stored, sources))
-        actions = {field: self._action(field, key, stored, scope, has_unknown_keys) for field, key in unread.items()}
-        if not scope.is_refused and keys.are_shared_by(unread):  # a move could change the value of another field
-            actions = dict.fromkeys(actions, _Action.LEAVE)
-
         moved: dict[KeyPath, Any] = {}
-        for field, key in unread.items():
-            action = actions[field]
-            if action is _Action.LEAVE:
-                self._unread.add(field)
+        for field, key in misplaced.items():
+            action = self._action(field, key, stored, keys, scope)
+            if action is _Action.LEAVE_UNREAD:
+                self._unread_fields.add(field)
                 continue
             if action is _Action.MOVE:
                 moved[min(field.read, key=len)] = self._walk(stored[key], field.schema, scope)
             if self._removes_key(key, action, keys, scope):
-                del renamed[key]
+                renamed.pop(key, None)  # two fields can have one alias
         return with_values(renamed, moved)
+
+    def _is_refused_as_stored(
+        self, stored: dict[str, Any], misplaced: dict[AliasedField, str], keys: ObjectKeys
+    ) -> bool:
+        if keys.extra == "forbid" and not keys.read.issuperset(misplaced.values()):
+            return True
+        return any(field.is_missing_in(stored) for field in misplaced)
+
+    def _may_change(self, scope: _Scope) -> bool:
+        return self._is_second_try or not scope.keys_may_be_used
 
     def _removes_key(self, key: str, action: _Action, keys: ObjectKeys, scope: _Scope) -> bool:
         if key in keys.read or keys.extra != "ignore":
@@ -211,44 +225,38 @@ class Renaming:
             return False
         return action is _Action.MOVE  # as an unknown key, it would hide that another member of a union fits as well
 
-    def _is_refused_as_stored(self, stored: dict[str, Any], unread: dict[Field, str], keys: ObjectKeys) -> bool:
-        if keys.extra == "forbid" and not keys.read.issuperset(unread.values()):
-            return True
-        return any(field.is_missing_in(stored) for field in unread)
-
-    def _may_change(self, scope: _Scope) -> bool:
-        return self._is_refused or not scope.keys_may_be_used
-
-    def _action(self, field: Field, key: str, owner: dict[str, Any], scope: _Scope, has_unknown_keys: bool) -> _Action:
+    def _action(self, field: AliasedField, key: str, owner: dict[str, Any], keys: ObjectKeys, scope: _Scope) -> _Action:
         stored = owner[key]
         default = field.default
-        may_move = self._may_change(scope) and not _would_overwrite(field, key, owner)
-        if default is not None and default.is_stored_as(stored):
+        is_default = default is not None and default.is_stored_as(stored)
+        if default is not None and is_default:
             is_tag = scope.is_union_member and field.schema["schema"]["type"] == "literal"
-            should_move = is_tag or scope.is_refused or scope.moves_defaults
+            should_move = is_tag or scope.moves_all or scope.moves_defaults
             if not should_move or not default.is_read_from(stored):
-                return _Action.DROP
-            if may_move:
-                return _Action.MOVE
-        if not may_move:
-            return _Action.LEAVE
-        if scope.is_refused:
+                return _Action.USE_DEFAULT
+        if not self._may_change(scope) or _would_overwrite(field, key, owner):
+            return _Action.LEAVE_UNREAD
+        if key == field.name and keys.is_foreign(owner):
+            return _Action.LEAVE_UNREAD
+        if scope.moves_all or is_default:
             return _Action.MOVE
-        if scope.values_may_be_converted:
-            return _Action.LEAVE
-        if key == field.name and (has_unknown_keys or self._is_invalid(stored, field)):
-            return _Action.LEAVE  # in another program's document, a key may equal a field's name by chance
-        if default is not None and not default.is_known:
-            return _Action.LEAVE
+        if scope.values_may_be_converted or (default is not None and not default.is_known):
+            return _Action.LEAVE_UNREAD
+        if key == field.name and self._aliases.has_part(field.schema, runs_validator):
+            return _Action.LEAVE_UNREAD  # the validator expects what is stored under the validation alias
+        if (key == field.name or keys.is_foreign(owner)) and self._is_invalid(stored, field):
+            return _Action.LEAVE_UNREAD
         return _Action.MOVE
 
-    def _is_invalid(self, stored: object, field: Field) -> bool:
-        if field.default is None or self._aliases.has_unread_keys(field.schema):
+    def _is_invalid(self, stored: object, field: AliasedField) -> bool:
+        if not self._members.may_read(stored, field.schema):
+            return True
+        if field.default is None or self._aliases.has_unread_keys(field.schema):  # it isn't renamed yet
             return False
         return field.default.field_refuses(stored)
 
 
-def _would_overwrite(field: Field, key: str, owner: dict[str, Any]) -> bool:
+def _would_overwrite(field: AliasedField, key: str, owner: dict[str, Any]) -> bool:
     """Whether the field is read from a path into a value that ``owner`` has for another purpose."""
     first, *rest = min(field.read, key=len)
     if not rest or first not in owner:
@@ -266,13 +274,15 @@ class MsgspecRenaming(Renaming):
             return scope._replace(values_may_be_converted=True)
         return scope
 
-    def _is_refused_as_stored(self, stored: dict[str, Any], unread: dict[Field, str], keys: ObjectKeys) -> bool:
+    def _is_refused_as_stored(
+        self, stored: dict[str, Any], misplaced: dict[AliasedField, str], keys: ObjectKeys
+    ) -> bool:
         return False  # pydantic reads what msgspec refuses
 
-    def _action(self, field: Field, key: str, owner: dict[str, Any], scope: _Scope, has_unknown_keys: bool) -> _Action:
+    def _action(self, field: AliasedField, key: str, owner: dict[str, Any], keys: ObjectKeys, scope: _Scope) -> _Action:
         is_validator_input = key != field.written and self._aliases.has_part(field.schema, runs_validator)
         if is_validator_input:
-            return _Action.LEAVE
+            return _Action.LEAVE_UNREAD
         if field.is_required and not field.has_unusable_default:  # msgspec refuses the object
-            return _Action.LEAVE
-        return super()._action(field, key, owner, scope._replace(is_refused=field.has_unusable_default), False)
+            return _Action.LEAVE_UNREAD
+        return super()._action(field, key, owner, keys, scope._replace(moves_all=field.has_unusable_default))

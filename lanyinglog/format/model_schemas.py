@@ -12,7 +12,7 @@ Definitions = dict[str, Schema]
 """The schemas that others refer to, by their references."""
 
 OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
-NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
+_NO_SCHEMAS = ("default", "metadata", "serialization", "config", "expected", "members", "custom_error_context")
 """The keys of a schema whose values describe no part of the type."""
 _INNER_SCHEMAS = ("schema", "json_schema", "lax_schema")
 _ARRAYS = ("deque", "frozenset", "generator", "list", "set", "tuple")
@@ -135,27 +135,34 @@ def _module_of(function: object) -> str:
     return getattr(function, "__module__", None) or ""
 
 
+def children_of(schema: Schema) -> Iterator[Schema]:
+    """The schemas directly in ``schema``. They stand alone, in lists, or in dicts by the names of fields."""
+    pending = [child for key, child in schema.items() if key not in _NO_SCHEMAS]
+    while pending:
+        child = pending.pop()
+        if isinstance(child, list | tuple):
+            pending.extend(child)
+        elif isinstance(child, dict) and isinstance(child.get("type"), str):
+            yield child
+        elif isinstance(child, dict):
+            pending.extend(child.values())
+    if "schema" in schema.get("serialization", ()):  # `SkipValidation` keeps the field's type only there
+        yield schema["serialization"]["schema"]
+
+
 def parts_of(schema: Schema, definitions: Definitions) -> Iterator[Schema]:
-    """``schema`` and each schema in it, once. A chain of references can be longer than Python's recursion limit."""
+    """``schema`` and each schema in it, once. Types can be nested more deeply than Python's recursion limit."""
     visited = set()
-    pending: list[object] = [schema]
+    pending = [schema]
     while pending:
         part = pending.pop()
         if id(part) in visited:
             continue
         visited.add(id(part))
-        if isinstance(part, list | tuple):
-            pending.extend(part)
-        elif not isinstance(part, dict):
-            continue
-        elif not isinstance(part.get("type"), str):  # fields by their names
-            pending.extend(part.values())
-        else:
-            yield part
-            pending.extend(child for key, child in part.items() if key not in NO_SCHEMAS)
-            pending.append(part.get("serialization", {}).get("schema"))  # `SkipValidation` keeps its type only there
-            if part["type"] == "definition-ref":
-                pending.append(definitions[part["schema_ref"]])
+        yield part
+        pending.extend(children_of(part))
+        if part["type"] == "definition-ref":
+            pending.append(definitions[part["schema_ref"]])
 
 
 def standalone(part: Schema, definitions: Definitions) -> Schema:

@@ -91,7 +91,7 @@ def test_a_value_that_stays_unread_gives_one_warning(hook, caplog):
 
 @pytest.mark.parametrize("hook", HOOKS)
 def test_the_remedy_of_the_warning_reads_the_value(hook, caplog):
-    job = job_with(hook, [], serialization_alias="Seconds", validation_alias=AliasChoices("seconds", "Seconds"))
+    job = job_with(hook, [], serialization_alias="Seconds", validation_alias=AliasChoices("Seconds", "seconds"))
     assert as_json(b'{"Seconds":5}', 1, job) == job(seconds=5)
     assert caplog.messages == []
 
@@ -195,3 +195,82 @@ def test_a_nested_dataclass_keeps_a_default_that_its_serializer_converts(caplog)
 
     assert read_back([Job()], list[Job]) == [Job()]
     assert [warning.split()[0] for warning in caplog.messages] == ["Job.seconds"]
+
+
+def test_the_payload_of_another_type_stays_refused():
+    class Order(BaseModel):
+        id: int = Field(validation_alias="order_id")
+
+    assert read_back(Order(order_id=1)).id == 1
+    with pytest.raises(ValueError, match="order_id"):
+        as_json(b'{"id":1,"amount":5}', 1, Order)
+
+
+class Address(BaseModel):
+    city: str = Field("", validation_alias="City")
+
+
+def from_milliseconds(milliseconds):
+    return timedelta(seconds=milliseconds / 1_000)
+
+
+@pytest.mark.parametrize(
+    ("kind", "aliases", "payload"),
+    [
+        (Annotated[str, pydantic.AfterValidator(str.lower)], {"validation_alias": "state"}, b'{"field":200}'),
+        (
+            Annotated[timedelta, pydantic.BeforeValidator(from_milliseconds)],
+            {"validation_alias": "ms"},
+            b'{"field":"a"}',
+        ),
+        (Address, {"validation_alias": "address"}, b'{"field":"text"}'),
+        (str, {"validation_alias": "type"}, b'{"field":"text","City":"Hefei"}'),
+        (str, {"serialization_alias": "_id"}, b'{"_id":{"$oid":"a"},"other":2}'),
+    ],
+)
+def test_a_key_of_another_program_that_matches_by_chance_is_ignored(kind, aliases, payload):
+    model = pydantic.create_model("Event", __base__=Address, field=(kind | None, Field(None, **aliases)))
+    assert as_json(payload, 1, model).field is None
+
+
+def test_a_validator_that_fails_on_a_renamed_value_raises_a_value_error():
+    class Job(BaseModel):
+        span: Annotated[timedelta, pydantic.BeforeValidator(from_milliseconds)] = Field(validation_alias="ms")
+
+    with pytest.raises(ValueError, match="a validator has failed with TypeError"):
+        read_back(Job(ms=5))
+
+
+def test_a_validator_that_refuses_the_default_of_an_unread_field_gives_the_warning(caplog):
+    class Contact(BaseModel):
+        email: str | None = Field(None, serialization_alias="Email")
+
+        def model_post_init(self, context):
+            if self.email is None:
+                raise ValueError("no address")
+
+    with pytest.raises(ValueError, match="no address"):
+        read_back(Contact(email="li@example.org"))
+    assert [warning.split()[0] for warning in caplog.messages] == ["Contact.email"]
+
+
+def test_a_stored_time_is_not_replaced_by_a_later_result_of_its_factory():
+    now = 100
+
+    class Event(BaseModel):
+        at: float = Field(default_factory=lambda: now, serialization_alias="At")
+
+    event = Event()
+    assert read_back(event).at == 100
+    now = 101
+    assert read_back(event).at == 100
+
+
+def test_a_payload_that_is_too_deep_to_rename_gives_the_warning(caplog):
+    class Node(BaseModel):
+        size: int = Field(0, serialization_alias="Size")
+        children: "list[Node | str]" = []
+
+    payload = b'{"Size":1,"children":[' * 95 + b"]}" * 95
+    assert as_json(payload, 1, Node).size == 0
+    assert [warning.split()[0] for warning in caplog.messages] == ["Node.size"]

@@ -790,7 +790,7 @@ def test_an_aliased_number_is_not_replaced_by_a_default_that_is_written_as_text(
 def test_a_union_takes_a_dataclass_that_cannot_be_written():
     @pydantic.dataclasses.dataclass
     class Lazy:
-        count: int = Field(0)
+        count: int = Field(default_factory=int)
         total: int = field(init=False, repr=False)
 
     assert message_of(b'[{"count":1}]').json(Lazy | list[Lazy])[0].count == 1
@@ -905,3 +905,24 @@ def test_a_union_prefers_the_member_that_keeps_a_null():
 
     message = message_of(b'{"cupCount":null}')
     assert message.json(Cups | Unknown) == Unknown(count=None)
+
+
+def test_a_model_is_read_as_it_has_been_rebuilt():
+    class Note(BaseModel):
+        pass
+
+    assert message_of(b'{"more":1}').json(Note).model_extra is None
+    Note.model_config["extra"] = "allow"
+    Note.model_rebuild(force=True)
+    assert message_of(b'{"more":1}').json(Note).model_extra == {"more": 1}
+
+
+def test_a_type_may_be_nested_deeply():
+    kind = Cups
+    for level in range(100):
+        kind = pydantic.create_model(f"Level{level}", inner=(kind | None, None))
+    assert message_of(b'{"inner":null}').json(kind) == kind()
+
+
+def test_a_validator_that_fails_on_the_payload_of_another_member_does_not_fail_the_union():
+    assert read_back(POTS, OwnRenaming | Pots) == POTS

@@ -162,3 +162,21 @@ def test_a_value_that_cannot_be_copied_is_given_to_no_serializer():
             self.lock = threading.Lock()
 
     assert read(b'[{"lines":[2,1]}]', list[Bill])[0].lines == [2, 1]
+
+
+def test_two_fields_with_one_alias_raise_no_key_error():
+    @pydantic.dataclasses.dataclass
+    class Pair:
+        first: int = Field(0, alias="both")
+        second: int = Field(0, alias="both")
+
+    assert read(b'[{"both":1}]', list[Pair]) in ([Pair()], [Pair(both=1)])
+
+
+def test_a_field_with_a_constant_default_leaves_its_class_to_msgspec():
+    @pydantic.dataclasses.dataclass
+    class Cup:
+        size: int = Field(0, ge=0)
+
+    with pytest.raises(ValueError, match="Expected `int`, got `str`"):
+        read(b'[{"size":"3"}]', list[Cup])
