@@ -18,7 +18,7 @@ from lanyinglog.format.model_schemas import OBJECTS, Definitions, Schema, childr
 
 @dataclass(frozen=True, slots=True, eq=False)
 class AliasedField:
-    owner: str
+    owner: type
     name: str
     schema: Schema
     written: str
@@ -157,7 +157,7 @@ class MsgspecAliasMap(AliasMap):
         keys = super()._keys_of(schema, owner)
         if owner.get("type") == "model":  # msgspec leaves a model to pydantic
             return keys
-        fields = [_read_by_name(field, owner.get("cls")) for field in keys.fields]
+        fields = [_read_by_name(field) for field in keys.fields]
         return ObjectKeys(fields, keys.computed, "ignore")
 
 
@@ -166,13 +166,13 @@ def is_field_info(value: object) -> bool:
     return type(value).__name__ == "FieldInfo"
 
 
-def _read_by_name(field: AliasedField, owner: Any) -> AliasedField:
+def _read_by_name(field: AliasedField) -> AliasedField:
     aliases = [str(path[0]) for path in field.read if len(path) == 1]
     return replace(
         field,
         read=[(field.name,)],
         unread_keys=[key for key in (*field.unread_keys, *aliases) if key != field.name],
-        has_unusable_default=has_unusable_default(owner, field.name),
+        has_unusable_default=has_unusable_default(field.owner, field.name),
     )
 
 
@@ -195,17 +195,16 @@ def _fields_of(schema: Schema, owner: Schema, definitions: Definitions) -> Itera
     for name, field in fields.items():
         written = written_keys[name]
         stored_under = []
-        other_writers = writers[written] - (name in published)
-        if not other_writers:
+        if name in published and writers[written] == 1:
             stored_under.append(written)
-        if schema["type"] == "dataclass-args" and name not in writers:  # msgspec writes a dataclass by its names
-            stored_under.append(name)
+        if name in published and schema["type"] == "dataclass-args" and name not in writers:
+            stored_under.append(name)  # msgspec writes a dataclass by its names
         read = _read_paths(name, field, config)
         default = None
         if field["schema"].keys() & {"default", "default_factory"}:  # with `OnErrorOmit`, a "default" has neither
             default = Default(field["schema"], config, definitions)
         yield AliasedField(
-            owner=getattr(owner.get("cls"), "__name__", "TypedDict"),
+            owner=owner.get("cls", dict),
             name=name,
             schema=field["schema"],
             written=written,

@@ -10,9 +10,9 @@ from __future__ import annotations
 from dataclasses import fields, is_dataclass
 from typing import Any
 
-from lanyinglog.format.model_aliases import AliasedField, AliasMap, MsgspecAliasMap, has_unusable_default, is_field_info
+from lanyinglog.format.model_aliases import AliasMap, MsgspecAliasMap, has_unusable_default, is_field_info
 from lanyinglog.format.model_delegates import Decode
-from lanyinglog.format.model_renaming import MsgspecRenaming, warn_of_unread
+from lanyinglog.format.model_renaming import MsgspecRenaming, ReadAttempt, Renamed, warn_of_unread
 from lanyinglog.format.model_schemas import Schema
 
 _MISREAD_KEYS = ("now_op", "serialization", "serialization_alias", "tz_constraint", "validation_alias")
@@ -52,13 +52,21 @@ class DataclassReader:
             raise ValueError(f"{refusal}; a validator has failed with {failure!r}") from failure
 
     def _decode_with_msgspec(self, payload: bytes) -> Any:
-        unread_fields: set[AliasedField] = set()
-        if self._aliases.may_have_unread_keys(payload):
-            payload, unread_fields = MsgspecRenaming(self._aliases).rename(payload)
-        value = self._with_msgspec(payload)
+        if not self._aliases.may_have_unread_keys(payload):
+            return self._decode_renamed(Renamed(payload, set()))
+        first = MsgspecRenaming(self._aliases, ReadAttempt.FIRST).rename(payload)
+        try:
+            return self._decode_renamed(first)
+        except ValueError:
+            second = MsgspecRenaming(self._aliases, ReadAttempt.WITHOUT_CHANCE).rename(payload)
+            if second.payload == first.payload:
+                raise
+            return self._decode_renamed(second)
+
+    def _decode_renamed(self, renamed: Renamed) -> Any:
+        value = self._with_msgspec(renamed.payload)
         _fill_defaults(value, visited=set())
-        for field in unread_fields:
-            warn_of_unread(field, "make its class a BaseModel, or read the payload as a RootModel")
+        warn_of_unread(renamed.unread_fields, "make its class a BaseModel, or read the payload as a RootModel")
         return value
 
 

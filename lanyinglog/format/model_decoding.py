@@ -14,19 +14,20 @@ from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache, partial
 from types import UnionType
-from typing import Annotated, Any, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, NewType, Union, get_args, get_origin
 
 import msgspec
 
 from lanyinglog.format.model_aliases import AliasMap
 from lanyinglog.format.model_dataclasses import DataclassReader, is_misread_by_msgspec
 from lanyinglog.format.model_delegates import Decode, Delegate, decoder_with_delegates, delegate_to
-from lanyinglog.format.model_renaming import Renamed, Renaming, warn_of_unread
+from lanyinglog.format.model_renaming import ReadAttempt, Renamed, Renaming, warn_of_unread
 from lanyinglog.format.model_schemas import pydantic_core
 from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
 
 _UNEXPECTED_INPUT = (AttributeError, LookupError, TypeError)
 """How a validator fails on a value that it was not written for. pydantic does not catch these."""
+_REMEDY = "add that key to its validation_alias, with AliasChoices"
 
 
 def decode_model(payload: bytes, kind: Any) -> Any:
@@ -64,13 +65,14 @@ def _new_decoder(kind: Any) -> Decode:
         if pydantic is None or not hasattr(pydantic, "TypeAdapter"):
             raise
         try:
-            return _adapter_decoder(kind)
+            # msgspec has written the whole, and so its bytes as base64. pydantic takes no settings for a dataclass.
+            return _adapter_decoder(NewType("Whole", kind), {"val_json_bytes": "base64"})
         except pydantic.PydanticUserError:
             raise unsupported from None
 
 
-def _adapter_decoder(kind: Any) -> Decode:
-    adapter = sys.modules["pydantic"].TypeAdapter(kind)
+def _adapter_decoder(kind: Any, config: dict[str, str] | None = None) -> Decode:
+    adapter = sys.modules["pydantic"].TypeAdapter(kind, config=config)
     return partial(_decode_pydantic, adapter.validate_json, AliasMap(adapter.core_schema))
 
 
@@ -170,20 +172,21 @@ def _decode_part(kind: Any, parsed: object) -> Any:
 def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any:
     if not aliases.may_have_unread_keys(payload):
         return validate(payload)
-    renamed = Renaming(aliases).rename(payload)
+    first = Renaming(aliases, ReadAttempt.FIRST).rename(payload)
     try:
-        return _validate_renamed(validate, payload, renamed)
+        return _validate_renamed(validate, payload, first)
     except ValueError as refusal:
-        if _comes_from_validator(refusal):  # a repeated order must not come back as another member
-            _warn_of_unread_fields(renamed)
-            raise
-        all_renamed = Renaming(aliases, is_second_try=True).rename(payload)
-        if all_renamed.payload == renamed.payload:
-            raise
-        try:
-            return _validate_renamed(validate, payload, all_renamed)
-        except Exception as failure:  # it may only say that a validator has seen the payload before
-            raise refusal from failure
+        if not _comes_from_validator(refusal):  # a repeated order must not come back as another member
+            for attempt in (ReadAttempt.WITHOUT_CHANCE, ReadAttempt.ALL):
+                renamed = Renaming(aliases, attempt).rename(payload)
+                if renamed.payload == first.payload:
+                    continue
+                try:
+                    return _validate_renamed(validate, payload, renamed)
+                except Exception as failure:  # it may only say that a validator has seen the payload before
+                    refusal.__cause__ = failure
+        warn_of_unread(first.unread_fields, _REMEDY)
+        raise
 
 
 def _validate_renamed(validate: Decode, payload: bytes, renamed: Renamed) -> Any:
@@ -193,13 +196,8 @@ def _validate_renamed(validate: Decode, payload: bytes, renamed: Renamed) -> Any
         if renamed.payload is payload:
             raise
         raise ValueError(f"a validator has failed with {failure!r}") from failure
-    _warn_of_unread_fields(renamed)
+    warn_of_unread(renamed.unread_fields, _REMEDY)
     return value
-
-
-def _warn_of_unread_fields(renamed: Renamed) -> None:
-    for field in renamed.unread_fields:
-        warn_of_unread(field, "add that key to its validation_alias, with AliasChoices")
 
 
 def _comes_from_validator(refusal: ValueError) -> bool:

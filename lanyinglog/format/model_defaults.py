@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_documents import ABSENT, write
+from lanyinglog.format.model_documents import ABSENT
 from lanyinglog.format.model_schemas import (
     Definitions,
     Schema,
@@ -68,16 +68,6 @@ class Default:
         """Whether validation turns ``stored`` into the default itself, so that the field can just as well read it."""
         return self._written is not None and self._written.survives_validation and self._written.equals(stored)
 
-    def field_refuses(self, stored: object) -> bool:
-        """Whether ``stored`` can't replace the default. False also if only the application's validator could tell."""
-        if self._has_validator:
-            return False
-        try:
-            self._validator.validate_json(write(stored))
-        except ValueError:
-            return True
-        return False
-
     @cached_property
     def _validator(self) -> Any:
         return pydantic_core().SchemaValidator(standalone(self._schema["schema"], self._definitions), self._config)
@@ -118,9 +108,8 @@ class Default:
         return None
 
     def _write(self, default: object) -> _Written:
-        serializer = self._serializer
-        as_python = serializer.to_python(default, by_alias=True, round_trip=True, warnings=False)
-        as_json = serializer.to_python(default, mode="json", by_alias=True, round_trip=True, warnings=False)
+        as_python = self._serializer.to_python(default, by_alias=True, round_trip=True, warnings=False)
+        as_json = self._serializer.to_python(default, mode="json", by_alias=True, round_trip=True, warnings=False)
         survives_validation = False
         if not self._has_validator:
             with suppress(ValueError):  # a default need not be valid

@@ -9,7 +9,8 @@ Released programs rely on each read that is right without renaming. Hence:
 2. The walk calls no validator and no serializer of the application. Where only these could tell whether the first rule
    applies, the value stays, and its field is reported.
 3. If an object would be refused as it is stored, no field of it is right, and all of its values move.
-4. A key that equals a field's name can do so by chance, so it stays in an object that has other keys than a publish.
+4. In an object with other keys than a publish writes, a key may match by chance. A field's name stays there.
+5. If a value that may match by chance is refused, the payload is read again without it.
 """
 
 from __future__ import annotations
@@ -42,13 +43,26 @@ class Renamed(NamedTuple):
     """The fields whose values stay under keys that are not read."""
 
 
+class ReadAttempt(Enum):
+    FIRST = auto()
+    WITHOUT_CHANCE = auto()
+    """Leaves each value whose key may match by chance."""
+    ALL = auto()
+    """Also moves the keys that a validator could have used."""
+
+
+def warn_of_unread(fields: set[AliasedField], remedy: str) -> None:
+    for field in fields:
+        _warn_once(field.owner, field.name, field.unread_keys[0], remedy)
+
+
 @lru_cache(maxsize=TYPES_MAX)
-def warn_of_unread(field: AliasedField, remedy: str) -> None:
+def _warn_once(owner: type, name: str, key: str, remedy: str) -> None:
     logging.getLogger("lanyinglog").warning(
-        "%s.%s does not read the value that is stored under %r, and may get its default instead: %s",
-        field.owner,
-        field.name,
-        field.unread_keys[0],
+        "%s.%s does not read the value that is stored under %r, and gets its default if it has one: %s",
+        owner.__name__,
+        name,
+        key,
         remedy,
     )
 
@@ -66,6 +80,8 @@ class _Scope(NamedTuple):
     """A validator gets the stored keys, and may read or supply any field."""
     values_may_be_converted: bool = False
     """A validator or a serializer may have turned a default into the stored value."""
+    is_foreign: bool = False
+    """An object has a key that a publish of its type does not write."""
     moves_all: bool = False
     """The value can't be read as it is stored."""
     is_union_member: bool = False
@@ -80,11 +96,10 @@ class Renaming:
     opaque: tuple[str, ...] = ("any", "function-plain")
     """The types of schema at which the walk stops."""
 
-    def __init__(self, aliases: AliasMap, *, is_second_try: bool = False) -> None:
-        """A second try follows a refusal, and also moves the keys that a validator could have used."""
+    def __init__(self, aliases: AliasMap, attempt: ReadAttempt) -> None:
         self._aliases = aliases
-        self._is_second_try = is_second_try
-        self._members = MemberSearch(aliases, trusts_validators=not is_second_try)
+        self._attempt = attempt
+        self._members = MemberSearch(aliases, trusts_validators=attempt is not ReadAttempt.ALL)
         self._unread_fields: set[AliasedField] = set()
         # Without these results, a recursive union takes exponential time. Each keeps its value, and so its id, alive.
         self._unions: dict[tuple[int, int, _Scope], tuple[object, object]] = {}
@@ -92,7 +107,7 @@ class Renaming:
     def rename(self, payload: bytes) -> Renamed:
         try:
             document = parse(payload.decode())
-            renamed = self._walk(document, self._aliases.schema, _Scope(moves_all=self._is_second_try))
+            renamed = self._walk(document, self._aliases.schema, _Scope(moves_all=self._attempt is ReadAttempt.ALL))
             if renamed != document:
                 payload = write(renamed)
         except (ValueError, RecursionError):  # the reader either names the fault, or has higher limits than the walk
@@ -184,6 +199,8 @@ class Renaming:
     def _object(self, stored: dict[str, Any], keys: ObjectKeys, scope: _Scope) -> dict[str, Any]:
         sources = keys.sources_in(stored)
         misplaced = {field: str(source[0]) for field, source in sources.items() if source not in field.read}
+        if keys.is_foreign(stored):
+            scope = scope._replace(is_foreign=True)
         if misplaced and self._is_refused_as_stored(stored, misplaced, keys):
             scope = scope._replace(moves_all=True)
         renamed = dict(stored)
@@ -198,7 +215,7 @@ class Renaming:
 
         moved: dict[KeyPath, Any] = {}
         for field, key in misplaced.items():
-            action = self._action(field, key, stored, keys, scope)
+            action = self._action(field, key, stored, scope)
             if action is _Action.LEAVE_UNREAD:
                 self._unread_fields.add(field)
                 continue
@@ -216,7 +233,7 @@ class Renaming:
         return any(field.is_missing_in(stored) for field in misplaced)
 
     def _may_change(self, scope: _Scope) -> bool:
-        return self._is_second_try or not scope.keys_may_be_used
+        return self._attempt is ReadAttempt.ALL or not scope.keys_may_be_used
 
     def _removes_key(self, key: str, action: _Action, keys: ObjectKeys, scope: _Scope) -> bool:
         if key in keys.read or keys.extra != "ignore":
@@ -225,7 +242,9 @@ class Renaming:
             return False
         return action is _Action.MOVE  # as an unknown key, it would hide that another member of a union fits as well
 
-    def _action(self, field: AliasedField, key: str, owner: dict[str, Any], keys: ObjectKeys, scope: _Scope) -> _Action:
+    def _action(self, field: AliasedField, key: str, owner: dict[str, Any], scope: _Scope) -> _Action:
+        if key == field.name and scope.is_foreign:
+            return _Action.LEAVE_UNREAD
         stored = owner[key]
         default = field.default
         is_default = default is not None and default.is_stored_as(stored)
@@ -236,24 +255,16 @@ class Renaming:
                 return _Action.USE_DEFAULT
         if not self._may_change(scope) or _would_overwrite(field, key, owner):
             return _Action.LEAVE_UNREAD
-        if key == field.name and keys.is_foreign(owner):
-            return _Action.LEAVE_UNREAD
         if scope.moves_all or is_default:
             return _Action.MOVE
+        may_match_by_chance = key == field.name or scope.is_foreign
+        if may_match_by_chance and self._attempt is ReadAttempt.WITHOUT_CHANCE:
+            return _Action.LEAVE_UNREAD
         if scope.values_may_be_converted or (default is not None and not default.is_known):
             return _Action.LEAVE_UNREAD
         if key == field.name and self._aliases.has_part(field.schema, runs_validator):
             return _Action.LEAVE_UNREAD  # the validator expects what is stored under the validation alias
-        if (key == field.name or keys.is_foreign(owner)) and self._is_invalid(stored, field):
-            return _Action.LEAVE_UNREAD
         return _Action.MOVE
-
-    def _is_invalid(self, stored: object, field: AliasedField) -> bool:
-        if not self._members.may_read(stored, field.schema):
-            return True
-        if field.default is None or self._aliases.has_unread_keys(field.schema):  # it isn't renamed yet
-            return False
-        return field.default.field_refuses(stored)
 
 
 def _would_overwrite(field: AliasedField, key: str, owner: dict[str, Any]) -> bool:
@@ -279,10 +290,10 @@ class MsgspecRenaming(Renaming):
     ) -> bool:
         return False  # pydantic reads what msgspec refuses
 
-    def _action(self, field: AliasedField, key: str, owner: dict[str, Any], keys: ObjectKeys, scope: _Scope) -> _Action:
+    def _action(self, field: AliasedField, key: str, owner: dict[str, Any], scope: _Scope) -> _Action:
         is_validator_input = key != field.written and self._aliases.has_part(field.schema, runs_validator)
         if is_validator_input:
             return _Action.LEAVE_UNREAD
         if field.is_required and not field.has_unusable_default:  # msgspec refuses the object
             return _Action.LEAVE_UNREAD
-        return super()._action(field, key, owner, keys, scope._replace(moves_all=field.has_unusable_default))
+        return super()._action(field, key, owner, scope._replace(moves_all=field.has_unusable_default))

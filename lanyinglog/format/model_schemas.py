@@ -107,6 +107,8 @@ def runs_validator(schema: Schema) -> bool:
         return _module_of(schema["function"]["function"]) not in _OWN_TYPES_MODULES
     if schema["type"] == "enum":
         return _module_of(schema["cls"]._missing_) != "enum"
+    if callable(schema.get("discriminator")):
+        return _module_of(schema["discriminator"]) != "pydantic.types"  # `JsonValue` has one
     if schema.get("custom_init"):
         return True
     if schema["type"] == "model" and schema.get("post_init"):  # pydantic's own hook only sets private attributes

@@ -49,11 +49,8 @@ class MemberSearch:
         # Without these results, a recursive union takes exponential time. Each keeps its value, and so its id, alive.
         self._counts: dict[tuple[int, int], tuple[object, float]] = {}
 
-    def may_read(self, value: object, schema: Schema) -> bool:
-        return self._unknown_keys(value, schema) != _REFUSED
-
     def readers(self, value: object, union: Schema) -> list[Schema]:
-        return [member for member in members_of(union) if self.may_read(value, member)]
+        return [member for member in members_of(union) if self._unknown_keys(value, member) != _REFUSED]
 
     def writers(self, value: object, union: Schema) -> list[Schema]:
         """The members that know all keys of ``value``, or else all that can read it."""

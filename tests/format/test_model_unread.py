@@ -210,6 +210,10 @@ class Address(BaseModel):
     city: str = Field("", validation_alias="City")
 
 
+class Buyer(BaseModel):
+    id: int = Field(validation_alias="user_id")
+
+
 def from_milliseconds(milliseconds):
     return timedelta(seconds=milliseconds / 1_000)
 
@@ -224,6 +228,9 @@ def from_milliseconds(milliseconds):
             b'{"field":"a"}',
         ),
         (Address, {"validation_alias": "address"}, b'{"field":"text"}'),
+        (Buyer, {"validation_alias": "created_by"}, b'{"field":{"id":"U12"}}'),
+        (Annotated[str, pydantic.AfterValidator(str.upper)], {"serialization_alias": "F"}, b'{"F":5,"other":1}'),
+        (bool, {"validation_alias": "_admin", "exclude": True}, b'{"field":true}'),
         (str, {"validation_alias": "type"}, b'{"field":"text","City":"Hefei"}'),
         (str, {"serialization_alias": "_id"}, b'{"_id":{"$oid":"a"},"other":2}'),
     ],
@@ -274,3 +281,30 @@ def test_a_payload_that_is_too_deep_to_rename_gives_the_warning(caplog):
     payload = b'{"Size":1,"children":[' * 95 + b"]}" * 95
     assert as_json(payload, 1, Node).size == 0
     assert [warning.split()[0] for warning in caplog.messages] == ["Node.size"]
+
+
+def test_a_name_stays_inside_an_object_of_another_program():
+    parcel = pydantic.create_model("Parcel", to=(Address, ...))
+    assert as_json(b'{"to":{"city":"Hefei"}}', 1, parcel).to.city == "Hefei"
+    assert as_json(b'{"to":{"city":"Hefei"},"other":1}', 1, parcel).to.city == ""
+
+
+def test_a_name_stays_among_the_extra_keys_of_another_program():
+    class Note(Address, extra="allow"):
+        pass
+
+    assert as_json(b'{"city":"","other":1}', 1, Note).model_extra == {"city": "", "other": 1}
+
+
+def test_a_field_that_the_publisher_has_added_changes_no_other_field():
+    class Order(BaseModel):
+        tea: Annotated[str, pydantic.AfterValidator(str.lower)] = Field("", serialization_alias="Tea")
+
+    assert as_json(b'{"Tea":"oolong","added":1}', 1, Order).tea == "oolong"
+
+
+def test_a_field_warns_once_in_whatever_type_it_is_read(caplog):
+    job = job_with("serializer", [], serialization_alias="Seconds")
+    for kind in (pydantic.RootModel[list[job]], list[job], Annotated[list[job], {"unhashable": True}]):
+        as_json(b'[{"Seconds":5}]', 1, kind)
+    assert len(caplog.messages) == 1

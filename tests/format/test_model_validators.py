@@ -101,11 +101,14 @@ def test_a_union_that_a_validator_may_decide_is_read_as_stored_with_one_warning(
         def from_order(cls, given):
             return {"text": str(given["Cups"])}
 
-    envelope = pydantic.create_model(f"Envelope_{extra}", event=(Unwrapping | Order, ...))
+    class Delivery(Order):  # the warning is given once for each class
+        pass
+
+    envelope = envelope_of(Unwrapping | Delivery)
     for _ in range(2):
         assert read({"event": {"id": 1, "Cups": 5}}, envelope).event.text == "5"
     (warning,) = caplog.messages
-    assert warning.startswith("Order.cups does not read the value that is stored under 'Cups'")
+    assert warning.startswith("Delivery.cups does not read the value that is stored under 'Cups'")
 
 
 @pytest.mark.parametrize("extra", ["allow", "forbid"])

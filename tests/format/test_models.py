@@ -926,3 +926,12 @@ def test_a_type_may_be_nested_deeply():
 
 def test_a_validator_that_fails_on_the_payload_of_another_member_does_not_fail_the_union():
     assert read_back(POTS, OwnRenaming | Pots) == POTS
+
+
+def test_bytes_come_back_beside_a_union_in_a_dataclass():
+    @dataclass
+    class Parcel:
+        item: Pots | Cups
+        label: bytes
+
+    assert read_back(Parcel(CUPS, b"\xfb\xff\xfe"), Parcel) == Parcel(CUPS, b"\xfb\xff\xfe")

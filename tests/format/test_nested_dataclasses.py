@@ -180,3 +180,8 @@ def test_a_field_with_a_constant_default_leaves_its_class_to_msgspec():
 
     with pytest.raises(ValueError, match="Expected `int`, got `str`"):
         read(b'[{"size":"3"}]', list[Cup])
+
+
+def test_an_alias_that_another_program_uses_for_something_else_is_ignored():
+    [bill] = read(b'[{"cents":500,"detail":1,"tableId":{"room":2},"other":1}]', list[bill_with(int)])
+    assert (bill.cents, bill.table) == (500, 0)
