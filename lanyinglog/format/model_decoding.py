@@ -176,16 +176,17 @@ def _decode_pydantic(validate: Decode, aliases: AliasMap, payload: bytes) -> Any
     try:
         return _validate_renamed(validate, payload, first)
     except ValueError as refusal:
-        if not _comes_from_validator(refusal):  # a repeated order must not come back as another member
-            for attempt in (ReadAttempt.WITHOUT_CHANCE, ReadAttempt.ALL):
-                renamed = Renaming(aliases, attempt).rename(payload)
-                if renamed.payload == first.payload:
-                    continue
-                try:
-                    return _validate_renamed(validate, payload, renamed)
-                except Exception as failure:  # it may only say that a validator has seen the payload before
-                    refusal.__cause__ = failure
-        warn_of_unread(first.unread_fields, _REMEDY)
+        if _comes_from_validator(refusal):  # a repeated order must not come back as another member
+            warn_of_unread(first.unread_fields, _REMEDY)
+            raise
+        for attempt in (ReadAttempt.WITHOUT_CHANCE, ReadAttempt.ALL):
+            renamed = Renaming(aliases, attempt).rename(payload)
+            if renamed.payload == first.payload:
+                continue
+            try:
+                return _validate_renamed(validate, payload, renamed)
+            except Exception as failure:  # it may only say that a validator has seen the payload before
+                refusal.__cause__ = failure
         raise
 
 

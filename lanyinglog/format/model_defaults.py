@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_documents import ABSENT
+from lanyinglog.format.model_documents import ABSENT, write
 from lanyinglog.format.model_schemas import (
     Definitions,
     Schema,
@@ -67,6 +67,15 @@ class Default:
     def is_read_from(self, stored: object) -> bool:
         """Whether validation turns ``stored`` into the default itself, so that the field can just as well read it."""
         return self._written is not None and self._written.survives_validation and self._written.equals(stored)
+
+    def field_refuses(self, value: object) -> bool:
+        """Whether ``value`` can't replace the default. False also if only the application's validator could tell."""
+        if self._has_validator:
+            return False
+        with suppress(Exception):  # the factory of a nested field may fail in any way
+            self._validator.validate_json(write(value))
+            return False
+        return True
 
     @cached_property
     def _validator(self) -> Any:

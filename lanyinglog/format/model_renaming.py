@@ -10,7 +10,8 @@ Released programs rely on each read that is right without renaming. Hence:
    applies, the value stays, and its field is reported.
 3. If an object would be refused as it is stored, no field of it is right, and all of its values move.
 4. In an object with other keys than a publish writes, a key may match by chance. A field's name stays there.
-5. If a value that may match by chance is refused, the payload is read again without it.
+5. An invalid value stays if it may match by chance, or could select another member of a union. A field with a
+   validator can't be checked in advance, so a refused payload is read again without such values.
 """
 
 from __future__ import annotations
@@ -69,6 +70,7 @@ def _warn_once(owner: type, name: str, key: str, remedy: str) -> None:
 
 class _Action(Enum):
     MOVE = auto()
+    MOVE_IF_VALID = auto()
     USE_DEFAULT = auto()
     LEAVE_UNREAD = auto()
 
@@ -216,12 +218,15 @@ class Renaming:
         moved: dict[KeyPath, Any] = {}
         for field, key in misplaced.items():
             action = self._action(field, key, stored, scope)
+            if action in (_Action.MOVE, _Action.MOVE_IF_VALID):
+                value = self._walk(stored[key], field.schema, scope)
+                if action is _Action.MOVE_IF_VALID and self._is_invalid(value, field):
+                    action = _Action.LEAVE_UNREAD
+                else:
+                    moved[min(field.read, key=len)] = value
             if action is _Action.LEAVE_UNREAD:
                 self._unread_fields.add(field)
-                continue
-            if action is _Action.MOVE:
-                moved[min(field.read, key=len)] = self._walk(stored[key], field.schema, scope)
-            if self._removes_key(key, action, keys, scope):
+            elif self._removes_key(key, action, keys, scope):
                 renamed.pop(key, None)  # two fields can have one alias
         return with_values(renamed, moved)
 
@@ -240,7 +245,8 @@ class Renaming:
             return self._may_change(scope)
         if scope.keys_may_be_used:
             return False
-        return action is _Action.MOVE  # as an unknown key, it would hide that another member of a union fits as well
+        # As an unknown key, a moved one would hide that another member of a union fits as well.
+        return action is not _Action.USE_DEFAULT
 
     def _action(self, field: AliasedField, key: str, owner: dict[str, Any], scope: _Scope) -> _Action:
         if key == field.name and scope.is_foreign:
@@ -262,9 +268,17 @@ class Renaming:
             return _Action.LEAVE_UNREAD
         if scope.values_may_be_converted or (default is not None and not default.is_known):
             return _Action.LEAVE_UNREAD
-        if key == field.name and self._aliases.has_part(field.schema, runs_validator):
-            return _Action.LEAVE_UNREAD  # the validator expects what is stored under the validation alias
+        has_validator = self._aliases.has_part(field.schema, runs_validator)
+        if has_validator and key == field.name:  # the validator expects what is stored under the validation alias
+            return _Action.LEAVE_UNREAD
+        if has_validator and may_match_by_chance and scope.is_union_member:  # a union hides the refusal
+            return _Action.LEAVE_UNREAD
+        if may_match_by_chance or scope.is_union_member:
+            return _Action.MOVE_IF_VALID
         return _Action.MOVE
+
+    def _is_invalid(self, value: object, field: AliasedField) -> bool:
+        return field.default is not None and field.default.field_refuses(value)
 
 
 def _would_overwrite(field: AliasedField, key: str, owner: dict[str, Any]) -> bool:
@@ -289,6 +303,9 @@ class MsgspecRenaming(Renaming):
         self, stored: dict[str, Any], misplaced: dict[AliasedField, str], keys: ObjectKeys
     ) -> bool:
         return False  # pydantic reads what msgspec refuses
+
+    def _is_invalid(self, value: object, field: AliasedField) -> bool:
+        return False  # msgspec has its own checks, and stops at the first value that fails them
 
     def _action(self, field: AliasedField, key: str, owner: dict[str, Any], scope: _Scope) -> _Action:
         is_validator_input = key != field.written and self._aliases.has_part(field.schema, runs_validator)

@@ -308,3 +308,52 @@ def test_a_field_warns_once_in_whatever_type_it_is_read(caplog):
     for kind in (pydantic.RootModel[list[job]], list[job], Annotated[list[job], {"unhashable": True}]):
         as_json(b'[{"Seconds":5}]', 1, kind)
     assert len(caplog.messages) == 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "aliases", "unknown"),
+    [
+        (int, {"validation_alias": "Rank"}, ""),
+        (int, {"serialization_alias": "rank"}, ""),
+        (Annotated[int, pydantic.AfterValidator(abs)], {"serialization_alias": "rank"}, ',"other":1'),
+    ],
+)
+def test_an_invalid_value_does_not_select_another_member(kind, aliases, unknown):
+    class Reference(BaseModel):
+        id: int
+
+    name = "rank" if "validation_alias" in aliases else "priority"
+    order = pydantic.create_model("Order", __base__=Reference, tea=(str, ...), **{name: (kind, Field(0, **aliases))})
+    envelope = pydantic.create_model("Envelope", event=(order | Reference, ...))
+    payload = f'{{"event":{{"id":1,"tea":"oolong","rank":"high"}}{unknown}}}'.encode()
+    assert as_json(payload, 1, envelope).event == order(id=1, tea="oolong")
+
+
+def test_an_invalid_value_changes_nothing_for_other_fields_and_objects():
+    seen = []
+
+    class Job(BaseModel):
+        priority: int = Field(0, validation_alias="Priority")
+        retries: int
+
+        @pydantic.field_validator("retries")
+        @classmethod
+        def note_priority(cls, retries, info):
+            seen.append(info.data["priority"])
+            return retries
+
+    as_json(b'[{"priority":"high","retries":2},{"priority":7,"retries":2}]', 1, pydantic.RootModel[list[Job]])
+    assert seen == [0, 7]
+
+
+def test_a_member_that_refuses_the_payload_gives_no_warning(caplog):
+    class Sale(BaseModel):
+        amount: int = Field(validation_alias="Amount")
+
+    class Refund(BaseModel):
+        amount: int
+        reason: str
+
+    refund = Refund(amount=1, reason="cold")
+    assert read_back(refund, Sale | Refund) == refund
+    assert caplog.messages == []
