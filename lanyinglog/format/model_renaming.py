@@ -88,6 +88,8 @@ class _Scope(NamedTuple):
     """The value can't be read as it is stored."""
     is_union_member: bool = False
     """The value is in a member of a union, so its tag moves even if that is the default."""
+    has_one_writer: bool = False
+    """Only this member of a union can have written the value, so an invalid one must not select another member."""
     moves_defaults: bool = False
     """All defaults move that validation leaves unchanged, because pydantic selects a member by the fields it finds."""
 
@@ -173,7 +175,7 @@ class Renaming:
         writers = self._members.writers(value, union)
         if not any(map(self._aliases.has_unread_keys, writers)):
             return value
-        scope = scope._replace(is_union_member=True, moves_defaults=False)
+        scope = scope._replace(is_union_member=True, has_one_writer=len(writers) == 1, moves_defaults=False)
         renamed = self._walk(value, writers[0], scope)
         loses_values = renamed != value
 
@@ -271,9 +273,10 @@ class Renaming:
         has_validator = self._aliases.has_part(field.schema, runs_validator)
         if has_validator and key == field.name:  # the validator expects what is stored under the validation alias
             return _Action.LEAVE_UNREAD
-        if has_validator and may_match_by_chance and scope.is_union_member:  # a union hides the refusal
+        can_be_checked = default is not None and not has_validator
+        if may_match_by_chance and scope.is_union_member and not can_be_checked:  # a union hides the refusal
             return _Action.LEAVE_UNREAD
-        if may_match_by_chance or scope.is_union_member:
+        if may_match_by_chance or scope.has_one_writer:
             return _Action.MOVE_IF_VALID
         return _Action.MOVE
 

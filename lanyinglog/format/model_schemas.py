@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from functools import partial
+from operator import attrgetter
 from typing import Any
 
 Schema = dict[str, Any]
@@ -104,7 +105,10 @@ def allows_none(schema: Schema, definitions: Definitions) -> bool:
 def runs_validator(schema: Schema) -> bool:
     """Whether this part of a type, without its inner parts, passes the value to code that may change or refuse it."""
     if schema["type"] in _VALIDATORS:
-        return _module_of(schema["function"]["function"]) not in _OWN_TYPES_MODULES
+        function = schema["function"]["function"]
+        if isinstance(function, attrgetter) and schema.get("schema", {}).get("type") == "enum":  # `use_enum_values`
+            return False
+        return _module_of(function) not in _OWN_TYPES_MODULES
     if schema["type"] == "enum":
         return _module_of(schema["cls"]._missing_) != "enum"
     if callable(schema.get("discriminator")):

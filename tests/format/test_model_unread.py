@@ -1,11 +1,13 @@
 """Fields that only the application's code could tell from their defaults. They are read as pydantic reads them."""
 
 from datetime import datetime, timedelta, timezone
-from typing import Annotated, Any, Literal
+from enum import Enum
+from typing import Annotated, Any, Literal, NotRequired
 
 import pydantic
 import pytest
 from pydantic import AliasChoices, BaseModel, Field
+from typing_extensions import TypedDict
 
 from lanyinglog.format.content import as_json, encode_payload
 
@@ -315,6 +317,7 @@ def test_a_field_warns_once_in_whatever_type_it_is_read(caplog):
     [
         (int, {"validation_alias": "Rank"}, ""),
         (int, {"serialization_alias": "rank"}, ""),
+        (Annotated[int, pydantic.AfterValidator(abs)], {"serialization_alias": "rank"}, ""),
         (Annotated[int, pydantic.AfterValidator(abs)], {"serialization_alias": "rank"}, ',"other":1'),
     ],
 )
@@ -357,3 +360,38 @@ def test_a_member_that_refuses_the_payload_gives_no_warning(caplog):
     refund = Refund(amount=1, reason="cold")
     assert read_back(refund, Sale | Refund) == refund
     assert caplog.messages == []
+
+
+def test_an_invalid_value_under_an_optional_key_does_not_select_another_typed_dict():
+    class Reference(TypedDict):
+        id: int
+
+    class Order(Reference):
+        tea: str
+        rank: NotRequired[Annotated[int, Field(validation_alias="Rank")]]
+
+    envelope = pydantic.create_model("Envelope", event=(Order | Reference, ...))
+    assert as_json(b'{"event":{"id":1,"tea":"oolong","rank":"high"}}', 1, envelope).event == {"id": 1, "tea": "oolong"}
+
+
+@pytest.mark.parametrize("new_value", [5, "tea"])
+def test_members_that_differ_only_in_a_type_come_back_equal(new_value):
+    class Number(BaseModel):
+        new_value: int = Field(0, serialization_alias="newValue")
+
+    class Text(BaseModel):
+        new_value: str = Field("", serialization_alias="newValue")
+
+    published = pydantic.create_model("Envelope", event=(Number | Text, ...))(event={"new_value": new_value})
+    assert read_back(published) == published
+
+
+@pytest.mark.parametrize("given", [{}, {"Size": "large"}])
+def test_the_setting_for_enum_values_is_no_validator(given):
+    size_type = Enum("Size", {"SMALL": "small", "LARGE": "large"})
+
+    class Cup(BaseModel, use_enum_values=True):
+        size: size_type = Field(size_type.SMALL, validation_alias="Size")
+
+    published = Cup(**given)
+    assert read_back(published) == published
