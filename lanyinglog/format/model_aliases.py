@@ -157,7 +157,7 @@ class MsgspecAliasMap(AliasMap):
         keys = super()._keys_of(schema, owner)
         if owner.get("type") == "model":  # msgspec leaves a model to pydantic
             return keys
-        fields = [_read_by_name(field) for field in keys.fields]
+        fields = [_read_by_name(field, keys) for field in keys.fields]
         return ObjectKeys(fields, keys.computed, "ignore")
 
 
@@ -166,8 +166,9 @@ def is_field_info(value: object) -> bool:
     return type(value).__name__ == "FieldInfo"
 
 
-def _read_by_name(field: AliasedField) -> AliasedField:
-    aliases = [str(path[0]) for path in field.read if len(path) == 1]
+def _read_by_name(field: AliasedField, keys: ObjectKeys) -> AliasedField:
+    written_by_others = {other.written for other in keys.fields if other is not field}
+    aliases = [str(path[0]) for path in field.read if len(path) == 1 and path[0] not in written_by_others]
     return replace(
         field,
         read=[(field.name,)],

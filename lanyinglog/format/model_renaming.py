@@ -103,7 +103,7 @@ class Renaming:
     def __init__(self, aliases: AliasMap, attempt: ReadAttempt) -> None:
         self._aliases = aliases
         self._attempt = attempt
-        self._members = MemberSearch(aliases, trusts_validators=attempt is not ReadAttempt.ALL)
+        self._members = MemberSearch(aliases, is_cautious=attempt is not ReadAttempt.ALL)
         self._unread_fields: set[AliasedField] = set()
         # Without these results, a recursive union takes exponential time. Each keeps its value, and so its id, alive.
         self._unions: dict[tuple[int, int, _Scope], tuple[object, object]] = {}

@@ -42,10 +42,10 @@ def tagged_member(value: object, union: Schema) -> Schema | None:
 class MemberSearch:
     """Compares the values of one document with the members of unions."""
 
-    def __init__(self, aliases: AliasMap, *, trusts_validators: bool) -> None:
-        """With ``trusts_validators``, a member whose validator gets the stored keys may be able to read any value."""
+    def __init__(self, aliases: AliasMap, *, is_cautious: bool) -> None:
+        """``is_cautious`` also counts the members that a validator or the union's order may let read a value."""
         self._aliases = aliases
-        self._trusts_validators = trusts_validators
+        self._is_cautious = is_cautious
         # Without these results, a recursive union takes exponential time. Each keeps its value, and so its id, alive.
         self._counts: dict[tuple[int, int], tuple[object, float]] = {}
 
@@ -67,11 +67,12 @@ class MemberSearch:
         unknown = self._unknown_keys(renamed, member)
         if unknown != self._unknown_keys(value, member):
             return True
-        if unknown == _REFUSED:
-            return False
-        if unknown == 0 or union.get("mode") == "left_to_right":
+        is_ordered = union.get("mode") == "left_to_right"
+        if unknown == _REFUSED:  # the cause may be under a key that pydantic ignores, and then the order decides
+            return self._is_cautious and is_ordered and self._aliases.has_unread_keys(member)
+        if unknown == 0 or is_ordered:
             return True
-        return self._trusts_validators and self._aliases.has_part(member, may_use_any_key)
+        return self._is_cautious and self._aliases.has_part(member, may_use_any_key)
 
     def _unknown_keys(self, value: object, schema: Schema | None) -> float:
         """The number of keys in ``value``, at any depth, that ``schema`` neither writes nor reads."""

@@ -395,3 +395,16 @@ def test_the_setting_for_enum_values_is_no_validator(given):
 
     published = Cup(**given)
     assert read_back(published) == published
+
+
+def test_a_renamed_key_does_not_make_an_earlier_member_valid():
+    class Count(BaseModel):
+        items: int = Field(0, serialization_alias="Items")
+
+    class Order(BaseModel):
+        items: list[int] = Field(default_factory=lambda: [1], validation_alias="Items")
+
+    published = pydantic.create_model("Envelope", event=(Count | Order, Field(union_mode="left_to_right")))(
+        event=Order()
+    )
+    assert read_back(published) == published

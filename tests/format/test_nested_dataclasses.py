@@ -164,13 +164,13 @@ def test_a_value_that_cannot_be_copied_is_given_to_no_serializer():
     assert read(b'[{"lines":[2,1]}]', list[Bill])[0].lines == [2, 1]
 
 
-def test_two_fields_with_one_alias_raise_no_key_error():
+def test_two_fields_with_one_alias_keep_their_defaults():
     @pydantic.dataclasses.dataclass
     class Pair:
         first: int = Field(0, alias="both")
-        second: int = Field(0, alias="both")
+        second: str = Field("tea", alias="both")
 
-    assert read(b'[{"both":1}]', list[Pair]) in ([Pair()], [Pair(both=1)])
+    assert read(b'[{"both":"tea"}]', list[Pair]) == [Pair()]
 
 
 def test_a_field_with_a_constant_default_leaves_its_class_to_msgspec():
