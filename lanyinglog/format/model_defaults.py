@@ -70,7 +70,7 @@ class Default:
 
     def field_refuses(self, value: object) -> bool:
         """Whether ``value`` can't replace the default. False also if only the application's validator could tell."""
-        if self._validator is None:
+        if self._has_validator:
             return False
         with suppress(Exception):  # the factory of a nested field may fail in any way
             self._validator.validate_json(write(value))
@@ -79,13 +79,7 @@ class Default:
 
     @cached_property
     def _validator(self) -> Any:
-        """It checks the field's type without its `after` validators, and is `None` if any other validator remains."""
-        schema = self._schema["schema"]
-        while schema["type"] == "function-after" and runs_validator(schema):
-            schema = schema["schema"]
-        if any(map(runs_validator, parts_of(schema, self._definitions))):
-            return None
-        return pydantic_core().SchemaValidator(standalone(schema, self._definitions), self._config)
+        return pydantic_core().SchemaValidator(standalone(self._schema["schema"], self._definitions), self._config)
 
     @cached_property
     def _serializer(self) -> Any:

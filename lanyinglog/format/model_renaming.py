@@ -10,8 +10,9 @@ Released programs rely on each read that is right without renaming. Hence:
    applies, the value stays, and its field is reported.
 3. If an object would be refused as it is stored, no field of it is right, and all of its values move.
 4. In an object with other keys than a publish writes, a key may match by chance. A field's name stays there.
-5. An invalid value stays if it may match by chance, or could select another member of a union. A field with a
-   validator can't be checked in advance, so a refused payload is read again without such values.
+5. An invalid value stays if it may match by chance. A field with a validator can't be checked in advance, so a refused
+   payload is read again without such values.
+6. Where a union would hide a refusal, only a value that is known to be valid moves.
 """
 
 from __future__ import annotations
@@ -88,8 +89,10 @@ class _Scope(NamedTuple):
     """The value can't be read as it is stored."""
     is_union_member: bool = False
     """The value is in a member of a union, so its tag moves even if that is the default."""
-    has_one_writer: bool = False
-    """Only this member of a union can have written the value, so an invalid one must not select another member."""
+    is_ambiguous: bool = False
+    """Several members of a union can have written the value."""
+    has_fallback: bool = False
+    """If the value is invalid, a union silently selects a member that ignores some of its keys."""
     moves_defaults: bool = False
     """All defaults move that validation leaves unchanged, because pydantic selects a member by the fields it finds."""
 
@@ -175,7 +178,12 @@ class Renaming:
         writers = self._members.writers(value, union)
         if not any(map(self._aliases.has_unread_keys, writers)):
             return value
-        scope = scope._replace(is_union_member=True, has_one_writer=len(writers) == 1, moves_defaults=False)
+        scope = scope._replace(is_union_member=True, moves_defaults=False)
+        if len(writers) > 1:
+            scope = scope._replace(is_ambiguous=True)
+        readers = self._members.readers(value, union)
+        if len(readers) > len(writers):
+            scope = scope._replace(has_fallback=True)
         renamed = self._walk(value, writers[0], scope)
         loses_values = renamed != value
 
@@ -184,7 +192,7 @@ class Renaming:
             with_defaults = self._walk(value, writers[0], scope._replace(moves_defaults=True))
             if not self._members.rivals(value, with_defaults, union):
                 return with_defaults
-        if not loses_values and len(self._members.readers(value, union)) == 1:
+        if not loses_values and len(readers) == 1:
             return value
 
         # Several members are possible, and pydantic can choose if they all need the same keys.
@@ -265,6 +273,8 @@ class Renaming:
             return _Action.LEAVE_UNREAD
         if scope.moves_all or is_default:
             return _Action.MOVE
+        if scope.is_ambiguous and default is not None and default.is_read_from(stored):
+            return _Action.LEAVE_UNREAD  # it may be the default of a factory, and could make another member valid
         may_match_by_chance = key == field.name or scope.is_foreign
         if may_match_by_chance and self._attempt is ReadAttempt.WITHOUT_CHANCE:
             return _Action.LEAVE_UNREAD
@@ -274,9 +284,9 @@ class Renaming:
         if has_validator and key == field.name:  # the validator expects what is stored under the validation alias
             return _Action.LEAVE_UNREAD
         can_be_checked = default is not None and not has_validator
-        if may_match_by_chance and scope.is_union_member and not can_be_checked:  # a union hides the refusal
+        if scope.has_fallback and not can_be_checked:
             return _Action.LEAVE_UNREAD
-        if may_match_by_chance or scope.has_one_writer:
+        if may_match_by_chance or scope.has_fallback:
             return _Action.MOVE_IF_VALID
         return _Action.MOVE
 

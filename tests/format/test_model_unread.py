@@ -317,17 +317,21 @@ def test_a_field_warns_once_in_whatever_type_it_is_read(caplog):
     [
         (int, {"validation_alias": "Rank"}, ""),
         (int, {"serialization_alias": "rank"}, ""),
+        (Annotated[int, pydantic.AfterValidator(abs)] | None, {"serialization_alias": "rank"}, ""),
+        (Annotated[int, pydantic.BeforeValidator(lambda rank: int(rank))], {"serialization_alias": "rank"}, ""),
         (Annotated[int, pydantic.AfterValidator(abs)], {"serialization_alias": "rank"}, ""),
         (Annotated[int, pydantic.AfterValidator(abs)], {"serialization_alias": "rank"}, ',"other":1'),
     ],
 )
-def test_an_invalid_value_does_not_select_another_member(kind, aliases, unknown):
+@pytest.mark.parametrize("has_twin", [False, True])
+def test_an_invalid_value_does_not_select_another_member(has_twin, kind, aliases, unknown):
     class Reference(BaseModel):
         id: int
 
     name = "rank" if "validation_alias" in aliases else "priority"
     order = pydantic.create_model("Order", __base__=Reference, tea=(str, ...), **{name: (kind, Field(0, **aliases))})
-    envelope = pydantic.create_model("Envelope", event=(order | Reference, ...))
+    twin = pydantic.create_model("Twin", __base__=order) if has_twin else order
+    envelope = pydantic.create_model("Envelope", event=(order | twin | Reference, ...))
     payload = f'{{"event":{{"id":1,"tea":"oolong","rank":"high"}}{unknown}}}'.encode()
     assert as_json(payload, 1, envelope).event == order(id=1, tea="oolong")
 
@@ -362,15 +366,15 @@ def test_a_member_that_refuses_the_payload_gives_no_warning(caplog):
     assert caplog.messages == []
 
 
-def test_an_invalid_value_under_an_optional_key_does_not_select_another_typed_dict():
+@pytest.mark.parametrize(
+    ("name", "aliases"), [("rank", {"validation_alias": "Rank"}), ("level", {"serialization_alias": "rank"})]
+)
+def test_an_invalid_value_under_an_optional_key_does_not_select_another_typed_dict(name, aliases):
     class Reference(TypedDict):
         id: int
 
-    class Order(Reference):
-        tea: str
-        rank: NotRequired[Annotated[int, Field(validation_alias="Rank")]]
-
-    envelope = pydantic.create_model("Envelope", event=(Order | Reference, ...))
+    order = TypedDict("Order", {"id": int, "tea": str, name: NotRequired[Annotated[int, Field(**aliases)]]})
+    envelope = pydantic.create_model("Envelope", event=(order | Reference, ...))
     assert as_json(b'{"event":{"id":1,"tea":"oolong","rank":"high"}}', 1, envelope).event == {"id": 1, "tea": "oolong"}
 
 
@@ -407,4 +411,15 @@ def test_a_renamed_key_does_not_make_an_earlier_member_valid():
     published = pydantic.create_model("Envelope", event=(Count | Order, Field(union_mode="left_to_right")))(
         event=Order()
     )
+    assert read_back(published) == published
+
+
+def test_the_default_of_a_factory_does_not_make_another_member_valid():
+    class Customer(BaseModel):
+        name: str = Field(serialization_alias="Name")
+
+    class Guest(BaseModel):
+        name: str = Field(default_factory=lambda: "guest", serialization_alias="Name")
+
+    published = pydantic.create_model("Envelope", event=(Customer | Guest, ...))(event=Guest())
     assert read_back(published) == published
