@@ -68,9 +68,16 @@ class Default:
         """Whether validation turns ``stored`` into the default itself, so that the field can just as well read it."""
         return self._written is not None and self._written.survives_validation and self._written.equals(stored)
 
+    def is_made_now(self, stored: object) -> bool:
+        """Whether the factory gives ``stored`` at present. It is asked twice, so that a counter never matches."""
+        if not self.is_known:
+            return False
+        samples = (self._write_sample() for _ in range(2))
+        return all(sample is not None and sample.equals(stored) for sample in samples)
+
     def field_refuses(self, value: object) -> bool:
         """Whether ``value`` can't replace the default. False also if only the application's validator could tell."""
-        if self._has_validator:
+        if self._validator is None:
             return False
         with suppress(Exception):  # the factory of a nested field may fail in any way
             self._validator.validate_json(write(value))
@@ -79,7 +86,13 @@ class Default:
 
     @cached_property
     def _validator(self) -> Any:
-        return pydantic_core().SchemaValidator(standalone(self._schema["schema"], self._definitions), self._config)
+        """It checks the field's type without its `after` validators, and is `None` if any other validator remains."""
+        schema = self._schema["schema"]
+        while schema["type"] == "function-after" and runs_validator(schema):
+            schema = schema["schema"]
+        if any(map(runs_validator, parts_of(schema, self._definitions))):
+            return None
+        return pydantic_core().SchemaValidator(standalone(schema, self._definitions), self._config)
 
     @cached_property
     def _serializer(self) -> Any:

@@ -89,8 +89,8 @@ class _Scope(NamedTuple):
     """The value can't be read as it is stored."""
     is_union_member: bool = False
     """The value is in a member of a union, so its tag moves even if that is the default."""
-    is_ambiguous: bool = False
-    """Several members of a union can have written the value."""
+    may_complete_rival: bool = False
+    """A value that moves may be the required field that another member of a union has lacked."""
     has_fallback: bool = False
     """If the value is invalid, a union silently selects a member that ignores some of its keys."""
     moves_defaults: bool = False
@@ -179,8 +179,8 @@ class Renaming:
         if not any(map(self._aliases.has_unread_keys, writers)):
             return value
         scope = scope._replace(is_union_member=True, moves_defaults=False)
-        if len(writers) > 1:
-            scope = scope._replace(is_ambiguous=True)
+        if len(writers) > 1 and any(map(self._aliases.has_required_unread_keys, writers)):
+            scope = scope._replace(may_complete_rival=True)
         readers = self._members.readers(value, union)
         if len(readers) > len(writers):
             scope = scope._replace(has_fallback=True)
@@ -273,8 +273,8 @@ class Renaming:
             return _Action.LEAVE_UNREAD
         if scope.moves_all or is_default:
             return _Action.MOVE
-        if scope.is_ambiguous and default is not None and default.is_read_from(stored):
-            return _Action.LEAVE_UNREAD  # it may be the default of a factory, and could make another member valid
+        if scope.may_complete_rival and default is not None and default.is_made_now(stored):
+            return _Action.USE_DEFAULT
         may_match_by_chance = key == field.name or scope.is_foreign
         if may_match_by_chance and self._attempt is ReadAttempt.WITHOUT_CHANCE:
             return _Action.LEAVE_UNREAD
@@ -284,7 +284,8 @@ class Renaming:
         if has_validator and key == field.name:  # the validator expects what is stored under the validation alias
             return _Action.LEAVE_UNREAD
         can_be_checked = default is not None and not has_validator
-        if scope.has_fallback and not can_be_checked:
+        may_select_another = scope.has_fallback or (may_match_by_chance and scope.is_union_member)
+        if may_select_another and not can_be_checked:
             return _Action.LEAVE_UNREAD
         if may_match_by_chance or scope.has_fallback:
             return _Action.MOVE_IF_VALID

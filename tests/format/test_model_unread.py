@@ -414,12 +414,44 @@ def test_a_renamed_key_does_not_make_an_earlier_member_valid():
     assert read_back(published) == published
 
 
-def test_the_default_of_a_factory_does_not_make_another_member_valid():
-    class Customer(BaseModel):
-        name: str = Field(serialization_alias="Name")
+@pytest.mark.parametrize("is_required_by_other", [False, True])
+def test_the_default_of_a_factory_keeps_its_value_and_its_member_on_later_days(is_required_by_other):
+    today = 4
 
-    class Guest(BaseModel):
-        name: str = Field(default_factory=lambda: "guest", serialization_alias="Name")
+    def day():
+        return Field(default_factory=lambda: today, serialization_alias="Day")
 
-    published = pydantic.create_model("Envelope", event=(Customer | Guest, ...))(event=Guest())
-    assert read_back(published) == published
+    other_day = Field(serialization_alias="Day") if is_required_by_other else day()
+    other = pydantic.create_model("Other", day=(int, other_day), room=(int, 0))
+    visit = pydantic.create_model("Visit", day=(int, day()), room=(int if is_required_by_other else str, ...))
+    envelope = pydantic.create_model("Envelope", event=(other | visit, ...))
+    room = 1 if is_required_by_other else "hall"
+    first = envelope(event=visit(room=room))
+    assert read_back(first) == first
+    today = 5
+    second = envelope(event=visit(room=room))
+    assert read_back(second) == second
+    assert read_back(first).event.day == 4
+
+
+def test_an_invalid_value_beside_an_unknown_key_needs_no_second_validation():
+    seen = []
+
+    class Order(BaseModel):
+        id: Annotated[int, pydantic.AfterValidator(seen.append)]
+        rank: Annotated[int, pydantic.AfterValidator(abs)] = Field(0, serialization_alias="Rank")
+
+    assert as_json(b'{"id":1,"Rank":"high","other":1}', 1, Order).rank == 0
+    assert seen == [1]
+
+
+def test_a_key_that_matches_by_chance_selects_no_other_member():
+    class Order(BaseModel):
+        tea: str
+        rank: Annotated[int, pydantic.AfterValidator(abs)] = Field(0, serialization_alias="Rank")
+
+    class Remark(BaseModel):
+        rank: str = Field("", serialization_alias="Rank")
+
+    envelope = pydantic.create_model("Envelope", event=(Order | Remark, ...))
+    assert as_json(b'{"event":{"tea":"oolong","Rank":"high","other":1}}', 1, envelope).event == Order(tea="oolong")
