@@ -113,9 +113,6 @@ class AliasMap:
     def has_unread_keys(self, schema: Schema) -> bool:
         return self.has_part(schema, self._is_object_with_unread_keys)
 
-    def has_required_unread_keys(self, schema: Schema) -> bool:
-        return self.has_part(schema, self._is_object_with_required_unread_keys)
-
     def has_part(self, schema: Schema, test: Callable[[Schema], bool]) -> bool:
         """Whether ``test`` holds for ``schema`` or for a schema in it."""
         key = id(schema), test
@@ -126,10 +123,6 @@ class AliasMap:
     def _is_object_with_unread_keys(self, schema: Schema) -> bool:
         keys = self._objects.get(id(schema))
         return keys is not None and any(field.unread_keys for field in keys.fields)
-
-    def _is_object_with_required_unread_keys(self, schema: Schema) -> bool:
-        keys = self._objects.get(id(schema))
-        return keys is not None and any(field.is_required and field.unread_keys for field in keys.fields)
 
     def _collect(self) -> None:
         """Each part is visited with the schema of its class, which has the settings."""

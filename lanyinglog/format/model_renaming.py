@@ -89,8 +89,8 @@ class _Scope(NamedTuple):
     """The value can't be read as it is stored."""
     is_union_member: bool = False
     """The value is in a member of a union, so its tag moves even if that is the default."""
-    may_complete_rival: bool = False
-    """A value that moves may be the required field that another member of a union has lacked."""
+    is_ambiguous: bool = False
+    """Several members of a union can have written the value, so a default that moves could select another one."""
     has_fallback: bool = False
     """If the value is invalid, a union silently selects a member that ignores some of its keys."""
     moves_defaults: bool = False
@@ -179,8 +179,8 @@ class Renaming:
         if not any(map(self._aliases.has_unread_keys, writers)):
             return value
         scope = scope._replace(is_union_member=True, moves_defaults=False)
-        if len(writers) > 1 and any(map(self._aliases.has_required_unread_keys, writers)):
-            scope = scope._replace(may_complete_rival=True)
+        if len(writers) > 1:
+            scope = scope._replace(is_ambiguous=True)
         readers = self._members.readers(value, union)
         if len(readers) > len(writers):
             scope = scope._replace(has_fallback=True)
@@ -273,7 +273,7 @@ class Renaming:
             return _Action.LEAVE_UNREAD
         if scope.moves_all or is_default:
             return _Action.MOVE
-        if scope.may_complete_rival and default is not None and default.is_made_now(stored):
+        if scope.is_ambiguous and default is not None and default.is_made_now(stored):
             return _Action.USE_DEFAULT
         may_match_by_chance = key == field.name or scope.is_foreign
         if may_match_by_chance and self._attempt is ReadAttempt.WITHOUT_CHANCE:

@@ -455,3 +455,17 @@ def test_a_key_that_matches_by_chance_selects_no_other_member():
 
     envelope = pydantic.create_model("Envelope", event=(Order | Remark, ...))
     assert as_json(b'{"event":{"tea":"oolong","Rank":"high","other":1}}', 1, envelope).event == Order(tea="oolong")
+
+
+def test_the_default_of_a_factory_does_not_select_a_member_with_more_fields():
+    class Retry(BaseModel):
+        attempts: int = 1
+
+    class Raw(BaseModel):
+        options: dict[str, int] = Field(default_factory=lambda: {"attempts": 1}, serialization_alias="Options")
+
+    class Typed(BaseModel):
+        options: Retry = Field(default_factory=Retry, serialization_alias="Options")
+
+    published = pydantic.create_model("Envelope", event=(Raw | Typed, ...))(event=Raw())
+    assert read_back(published) == published
