@@ -90,7 +90,7 @@ class _Scope(NamedTuple):
     is_union_member: bool = False
     """The value is in a member of a union, so its tag moves even if that is the default."""
     is_ambiguous: bool = False
-    """Several members of a union can have written the value, so a default that moves could select another one."""
+    """Several members of a union can read the value, so a default that moves could select another one."""
     has_fallback: bool = False
     """If the value is invalid, a union silently selects a member that ignores some of its keys."""
     moves_defaults: bool = False
@@ -179,34 +179,27 @@ class Renaming:
         if not any(map(self._aliases.has_unread_keys, writers)):
             return value
         scope = scope._replace(is_union_member=True, moves_defaults=False)
-        if len(writers) > 1:
-            scope = scope._replace(is_ambiguous=True)
         readers = self._members.readers(value, union)
+        if len(readers) > 1:
+            scope = scope._replace(is_ambiguous=True)
         if len(readers) > len(writers):
             scope = scope._replace(has_fallback=True)
         renamed = self._walk(value, writers[0], scope)
-        loses_values = renamed != value
+        if renamed == value and len(readers) == 1:
+            return value
 
-        # Only one member is possible. Its defaults help pydantic to select it, but could upset a choice that is right.
-        if loses_values or not self._has_own_rules(union):
+        # If only defaults are unread, pydantic's choice may be right, and no move is safe.
+        if renamed != value:
             with_defaults = self._walk(value, writers[0], scope._replace(moves_defaults=True))
             if not self._members.rivals(value, with_defaults, union):
                 return with_defaults
-        if not loses_values and len(readers) == 1:
-            return value
-
-        # Several members are possible, and pydantic can choose if they all need the same keys.
-        rivals = self._members.rivals(value, renamed, union)
-        if loses_values and all(self._walk(value, rival, scope) == renamed for rival in rivals):
-            return renamed
+            rivals = self._members.rivals(value, renamed, union)
+            if all(self._walk(value, rival, scope) == renamed for rival in rivals):
+                return renamed
 
         for writer in writers:  # this walk changes nothing, and reports the fields
             self._walk(value, writer, scope._replace(keys_may_be_used=True, moves_defaults=True))
         return value
-
-    def _has_own_rules(self, union: Schema) -> bool:
-        """Whether more than the number of its fields can decide for a member."""
-        return union.get("mode") == "left_to_right" or self._aliases.has_part(union, runs_validator)
 
     def _object(self, stored: dict[str, Any], keys: ObjectKeys, scope: _Scope) -> dict[str, Any]:
         sources = keys.sources_in(stored)
@@ -273,7 +266,8 @@ class Renaming:
             return _Action.LEAVE_UNREAD
         if scope.moves_all or is_default:
             return _Action.MOVE
-        if scope.is_ambiguous and default is not None and default.is_made_now(stored):
+        keeps_defaults = scope.is_ambiguous and not scope.moves_defaults
+        if keeps_defaults and default is not None and default.is_made_now(stored):
             return _Action.USE_DEFAULT
         may_match_by_chance = key == field.name or scope.is_foreign
         if may_match_by_chance and self._attempt is ReadAttempt.WITHOUT_CHANCE:

@@ -990,7 +990,7 @@ def test_a_random_id_is_no_reason_to_select_a_base_class():
         page_count: int = Field(0, serialization_alias="pageCount")
 
     envelope = envelope_of(Ping | Login | Visit)
-    value = envelope(events=[Visit()])
+    value = envelope(events=[Visit(page_count=2)])
     assert read_back(value, envelope) == value
 
 

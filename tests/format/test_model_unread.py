@@ -457,12 +457,20 @@ def test_a_key_that_matches_by_chance_selects_no_other_member():
     assert as_json(b'{"event":{"tea":"oolong","Rank":"high","other":1}}', 1, envelope).event == Order(tea="oolong")
 
 
-def test_the_default_of_a_factory_does_not_select_a_member_with_more_fields():
+@pytest.mark.parametrize("has_name", [False, True])
+@pytest.mark.parametrize("has_factory", [False, True])
+def test_a_default_does_not_select_a_member_with_more_nested_fields(has_factory, has_name):
+    default = {"attempts": 1, "delay": 5}
+    source = {"default_factory": lambda: default} if has_factory else {"default": default}
+
     class Retry(BaseModel):
         attempts: int = 1
+        delay: int = 5
 
     class Raw(BaseModel):
-        options: dict[str, int] = Field(default_factory=lambda: {"attempts": 1}, serialization_alias="Options")
+        options: dict[str, int] = Field(**source, serialization_alias="Options")
+        if has_name:
+            name: str = "raw"
 
     class Typed(BaseModel):
         options: Retry = Field(default_factory=Retry, serialization_alias="Options")
