@@ -88,9 +88,9 @@ class _Scope(NamedTuple):
     moves_all: bool = False
     """The value can't be read as it is stored."""
     is_union_member: bool = False
-    """The value is in a member of a union, so its tag moves even if that is the default."""
+    """The value is in a member of a union, whose tag has to move even if that is the default."""
     is_ambiguous: bool = False
-    """Several members of a union can read the value, so a default that moves could select another one."""
+    """Several members of a union can read the value, so a tag that moves could select another one."""
     has_fallback: bool = False
     """If the value is invalid, a union silently selects a member that ignores some of its keys."""
     moves_defaults: bool = False
@@ -259,14 +259,14 @@ class Renaming:
         is_default = default is not None and default.is_stored_as(stored)
         if default is not None and is_default:
             is_tag = scope.is_union_member and field.schema["schema"]["type"] == "literal"
-            should_move = is_tag or scope.moves_all or scope.moves_defaults
+            should_move = (is_tag and not scope.is_ambiguous) or scope.moves_all or scope.moves_defaults
             if not should_move or not default.is_read_from(stored):
                 return _Action.USE_DEFAULT
         if not self._may_change(scope) or _would_overwrite(field, key, owner):
             return _Action.LEAVE_UNREAD
         if scope.moves_all or is_default:
             return _Action.MOVE
-        keeps_defaults = scope.is_ambiguous and not scope.moves_defaults
+        keeps_defaults = scope.is_union_member and not scope.moves_defaults
         if keeps_defaults and default is not None and default.is_made_now(stored):
             return _Action.USE_DEFAULT
         may_match_by_chance = key == field.name or scope.is_foreign

@@ -477,3 +477,27 @@ def test_a_default_does_not_select_a_member_with_more_nested_fields(has_factory,
 
     published = pydantic.create_model("Envelope", event=(Raw | Typed, ...))(event=Raw())
     assert read_back(published) == published
+
+
+def test_a_shared_tag_does_not_make_a_stricter_member_valid():
+    class Ping(BaseModel):
+        kind: Literal["ping"] = Field("ping", serialization_alias="Kind")
+
+    class CountedPing(Ping, extra="forbid"):
+        hops: int = 0
+
+    published = pydantic.create_model("Envelope", event=(CountedPing | Ping, ...))(event=Ping())
+    assert read_back(published) == published
+
+
+def test_a_default_does_not_complete_a_member_whose_tag_pydantic_ignores():
+    class Order(BaseModel):
+        cups: int = Field(default_factory=lambda: 1, serialization_alias="Cups")
+        code: str = Field("order", serialization_alias="Type")
+
+    class Refund(BaseModel):
+        cups: int
+        kind: Literal["refund"] = Field("refund", serialization_alias="Type")
+
+    published = pydantic.create_model("Envelope", event=(Refund | Order, ...))(event=Order())
+    assert read_back(published) == published
