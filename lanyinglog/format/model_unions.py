@@ -43,11 +43,11 @@ class MemberSearch:
     """Compares the values of one document with the members of unions."""
 
     def __init__(self, aliases: AliasMap, *, is_cautious: bool) -> None:
-        """``is_cautious`` also counts the members that a validator or the union's order may let read a value."""
+        """``is_cautious`` also counts the members whose validator may let them read any value."""
         self._aliases = aliases
         self._is_cautious = is_cautious
-        # Without these results, a recursive union takes exponential time. Each keeps its value, and so its id, alive.
-        self._counts: dict[tuple[int, int], tuple[object, float]] = {}
+        self._unknown_keys = _KeyCount(aliases, finds_unread_keys=True).unknown_keys
+        self._unknown_to_pydantic = _KeyCount(aliases, finds_unread_keys=False).unknown_keys
 
     def readers(self, value: object, union: Schema) -> list[Schema]:
         return [member for member in members_of(union) if self._unknown_keys(value, member) != _REFUSED]
@@ -67,15 +67,23 @@ class MemberSearch:
         unknown = self._unknown_keys(renamed, member)
         if unknown != self._unknown_keys(value, member):
             return True
-        is_ordered = union.get("mode") == "left_to_right"
-        if unknown == _REFUSED:  # the cause may be under a key that pydantic ignores, and then the order decides
-            return self._is_cautious and is_ordered and self._aliases.has_unread_keys(member)
-        if unknown == 0 or is_ordered:
+        if unknown == _REFUSED:  # the cause may be under a key that pydantic ignores
+            was_refused = self._unknown_to_pydantic(value, member) == _REFUSED
+            return was_refused and self._unknown_to_pydantic(renamed, member) != _REFUSED
+        if unknown == 0 or union.get("mode") == "left_to_right":
             return True
         return self._is_cautious and self._aliases.has_part(member, may_use_any_key)
 
-    def _unknown_keys(self, value: object, schema: Schema | None) -> float:
-        """The number of keys in ``value``, at any depth, that ``schema`` neither writes nor reads."""
+
+class _KeyCount:
+    def __init__(self, aliases: AliasMap, *, finds_unread_keys: bool) -> None:
+        self._aliases = aliases
+        self._finds_unread_keys = finds_unread_keys
+        # Without these results, a recursive union takes exponential time. Each keeps its value, and so its id, alive.
+        self._counts: dict[tuple[int, int], tuple[object, float]] = {}
+
+    def unknown_keys(self, value: object, schema: Schema | None) -> float:
+        """The number of keys in ``value``, at any depth, that ``schema`` does not know."""
         if schema is None or (value is None and schema["type"] in ("default", "nullable")):
             return 0
         if runs_serializer(schema):  # it may write anything
@@ -95,20 +103,22 @@ class MemberSearch:
     def _count(self, value: Any, schema: Schema) -> float:
         inner = wrapped_by(schema, self._aliases.definitions)
         if inner is not None:
-            return self._unknown_keys(value, inner)
+            return self.unknown_keys(value, inner)
         if "choices" in schema:
-            return min(self._unknown_keys(value, member) for member in members_of(schema))
+            return min(self.unknown_keys(value, member) for member in members_of(schema))
         if schema["type"] in OBJECTS:
             return self._count_in_object(value, schema)
         if isinstance(value, dict):
             value = list(value.values())
         if not isinstance(value, list):
             return 0
-        return sum(self._unknown_keys(item, item_schema(schema, position)) for position, item in enumerate(value))
+        return sum(self.unknown_keys(item, item_schema(schema, position)) for position, item in enumerate(value))
 
     def _count_in_object(self, value: dict[str, Any], schema: Schema) -> float:
         keys = self._aliases.keys_of(schema)
         sources = keys.sources_in(value)
+        if not self._finds_unread_keys:
+            sources = {field: source for field, source in sources.items() if source in field.read}
         if any(field not in sources and field.is_missing_in(value) for field in keys.fields):
             return _REFUSED
         unknown: float = len(keys.unknown_in(value, sources))
@@ -117,5 +127,5 @@ class MemberSearch:
         if keys.extra == "allow":
             unknown = 0
         for field, source in sources.items():
-            unknown += self._unknown_keys(value_at(value, source), field.schema)
+            unknown += self.unknown_keys(value_at(value, source), field.schema)
         return unknown

@@ -490,9 +490,10 @@ def test_a_shared_tag_does_not_make_a_stricter_member_valid():
     assert read_back(published) == published
 
 
-def test_a_default_does_not_complete_a_member_whose_tag_pydantic_ignores():
+@pytest.mark.parametrize(("cups_type", "source"), [(int, {"default_factory": lambda: 1}), (Literal[1], {"default": 1})])
+def test_a_default_does_not_complete_a_member_whose_tag_pydantic_ignores(cups_type, source):
     class Order(BaseModel):
-        cups: int = Field(default_factory=lambda: 1, serialization_alias="Cups")
+        cups: cups_type = Field(**source, serialization_alias="Cups")
         code: str = Field("order", serialization_alias="Type")
 
     class Refund(BaseModel):
@@ -501,3 +502,16 @@ def test_a_default_does_not_complete_a_member_whose_tag_pydantic_ignores():
 
     published = pydantic.create_model("Envelope", event=(Refund | Order, ...))(event=Order())
     assert read_back(published) == published
+
+
+def test_a_tag_that_stays_unread_in_an_inner_union_gives_the_warning(caplog):
+    class Start(BaseModel):
+        kind: Literal["start"] = Field("start", serialization_alias="Kind")
+
+    class Stop(BaseModel):
+        kind: Literal["stop"] = Field("stop", serialization_alias="Kind")
+
+    job = pydantic.create_model("Job", command=(Start | Stop, ...))
+    timed = pydantic.create_model("Timed", __base__=job, at=(int, 0))
+    read_back(pydantic.create_model("Envelope", event=(job | timed, ...))(event=job(command=Stop())))
+    assert [warning.split()[0] for warning in caplog.messages] == ["Stop.kind"]
