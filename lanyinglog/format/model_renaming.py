@@ -90,7 +90,7 @@ class _Scope(NamedTuple):
     is_union_member: bool = False
     """The value is in a member of a union, whose tag has to move even if that is the default."""
     is_ambiguous: bool = False
-    """Several members of a union can read the value, so a default that moves could select another one."""
+    """Several members of a union can read the value, so a tag that moves could select another one."""
     has_fallback: bool = False
     """If the value is invalid, a union silently selects a member that ignores some of its keys."""
     moves_defaults: bool = False
@@ -266,7 +266,7 @@ class Renaming:
             return _Action.LEAVE_UNREAD
         if scope.moves_all or is_default:
             return _Action.MOVE
-        keeps_defaults = scope.is_ambiguous and not scope.moves_defaults
+        keeps_defaults = scope.is_union_member and not scope.moves_defaults
         if keeps_defaults and default is not None and default.is_made_now(stored):
             return _Action.USE_DEFAULT
         may_match_by_chance = key == field.name or scope.is_foreign

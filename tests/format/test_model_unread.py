@@ -515,3 +515,16 @@ def test_a_tag_that_stays_unread_in_an_inner_union_gives_the_warning(caplog):
     timed = pydantic.create_model("Timed", __base__=job, at=(int, 0))
     read_back(pydantic.create_model("Envelope", event=(job | timed, ...))(event=job(command=Stop())))
     assert [warning.split()[0] for warning in caplog.messages] == ["Stop.kind"]
+
+
+def test_the_default_of_a_factory_keeps_the_key_for_which_another_member_is_refused():
+    class Order(BaseModel):
+        cups: int = Field(default_factory=lambda: 1, serialization_alias="Cups")
+        code: str = Field("order", serialization_alias="Type")
+
+    class Refund(BaseModel):
+        kind: Literal["refund"] = Field("refund", serialization_alias="Type")
+        cups: int = Field(10, alias="Cups", ge=10)
+
+    envelope = pydantic.create_model("Envelope", event=(Refund | Order, Field(union_mode="left_to_right")))
+    assert read_back(envelope(event=Order())).event == Order()
