@@ -286,9 +286,9 @@ def test_a_payload_that_is_too_deep_to_rename_gives_the_warning(caplog):
 
 
 def test_a_name_stays_inside_an_object_of_another_program():
-    parcel = pydantic.create_model("Parcel", to=(Address, ...))
-    assert as_json(b'{"to":{"city":"Hefei"}}', 1, parcel).to.city == "Hefei"
-    assert as_json(b'{"to":{"city":"Hefei"},"other":1}', 1, parcel).to.city == ""
+    customer = pydantic.create_model("Customer", address=(Address, ...))
+    assert as_json(b'{"address":{"city":"Hefei"}}', 1, customer).address.city == "Hefei"
+    assert as_json(b'{"address":{"city":"Hefei"},"other":1}', 1, customer).address.city == ""
 
 
 def test_a_name_stays_among_the_extra_keys_of_another_program():

@@ -930,8 +930,8 @@ def test_a_validator_that_fails_on_the_payload_of_another_member_does_not_fail_t
 
 def test_bytes_come_back_beside_a_union_in_a_dataclass():
     @dataclass
-    class Parcel:
+    class Shipment:
         item: Pots | Cups
         label: bytes
 
-    assert read_back(Parcel(CUPS, b"\xfb\xff\xfe"), Parcel) == Parcel(CUPS, b"\xfb\xff\xfe")
+    assert read_back(Shipment(CUPS, b"\xfb\xff\xfe"), Shipment) == Shipment(CUPS, b"\xfb\xff\xfe")
