@@ -380,6 +380,20 @@ def test_a_leader_that_holds_its_log_writes_nothing_meanwhile() -> None:
     assert not leader.wants_write
 
 
+def test_a_leader_keeps_a_quarter_of_the_byte_limit_for_a_lagging_follower() -> None:
+    cluster = SnapshotCluster(3)
+    cluster.begin()
+    leader, limit = cluster["n1"].core, 1 << 20
+    leader.configure({"bytes": limit}, cluster.now)
+    leader.replica.held_index = lambda now: leader.replica.journal.first_index  # type: ignore[method-assign]
+    kept = []
+    for number in range(1, 200):
+        cluster.submit("n1", batch(1, number, bytes(10_000)))
+        cluster.tick(0.2)
+        kept.append(leader.applier.trimmer.bytes_kept)
+    assert 1.25 * limit < max(kept) < 1.35 * limit  # trimming itself lags by a 32nd of the limit and a checkpoint
+
+
 def test_a_change_of_limits_that_gets_no_turn_is_refused_in_time() -> None:
     """The leader's disk stalls. The change is not proposed, now or later, and its caller is told so (P7)."""
     cluster = SnapshotCluster(3)

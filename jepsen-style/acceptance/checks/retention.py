@@ -19,30 +19,33 @@ from acceptance.assertions import require, require_time
 from acceptance.clients import Probe, background
 from acceptance.cluster import POLL_S, Cluster, Row, run_cli, running
 from acceptance.scale import Scale
+from lanyinglog.client.producer.batching import FILLED_BYTES_MAX
+from lanyinglog.client.producer.sequencer import WINDOW
 from lanyinglog.errors import Trimmed
 
 TOPIC = "check.retention"
 MESSAGE_BYTES = 1_000
 BATCH = 200
+SILENT_S_MAX = 30.0
 CATCH_UP_S_MAX = 120.0
 SLOWER_MAX = 3.0
-"""The median latency of the last fifth of the probes may be this many times that of the first fifth after `RAMP`. Other
-programs on the machine disturb both."""
-RAMP = 0.1
-"""The first probes, which do not count. Their publishes wait for less than later ones, until the producer has filled
-the queue before the leader."""
+"""The median latency of the last fifth of the probes under full load may be this many times that of the first fifth.
+Other programs on the machine disturb both."""
+IN_FLIGHT_BYTES = WINDOW * FILLED_BYTES_MAX
+"""What the producer keeps in flight. A probe waits behind that much, so the traffic decides the number of probes."""
 
 
 def run(scale: Scale) -> dict[str, Any]:
-    """Kills a follower at the beginning, publishes 5 GB with a limit of 256 MB, and starts it. Quick: 200 MB and 64 MB.
+    """Kills a follower at the beginning, publishes 5 GB with a limit of 256 MB, and starts it. Quick: 500 MB and 64 MB.
 
     The limit can't be smaller, because data in flight and preallocated space always come on top of it."""
     bound = scale.pick(256_000_000, 64_000_000)
-    traffic = scale.pick(5_000_000_000, 200_000_000)
+    traffic = scale.pick(5_000_000_000, 500_000_000)
     with running() as cluster:
         run_cli("log", "set", "--max-bytes", f"{bound}B", "--server", cluster.server_list)
         absent = cluster.followers()[0]
         cluster.kill(absent)
+        _wait_counts_as_down(cluster, absent["node"])
         sizes = _FileSizes(cluster, bound)
         figures = trio.run(_fill, cluster, traffic, sizes, scale)
         began = time.monotonic()
@@ -55,6 +58,23 @@ def run(scale: Scale) -> dict[str, Any]:
         cluster.stop()
         run_cli("verify", str(cluster.directory))
         return figures
+
+
+def _wait_counts_as_down(cluster: Cluster, follower: str) -> None:
+    """Waits until the leader has heard nothing from ``follower`` for an election timeout.
+
+    Until then it keeps a further quarter of the limit for that follower, and the smallest limit has no room for that.
+    """
+    deadline = time.monotonic() + SILENT_S_MAX
+    leader = cluster.leader()
+    with lanyinglog.sync.connect(leader["client"]) as client:
+        while True:
+            [health] = (row["health"] for row in client.status() if row.get("node") == leader["node"])
+            silent_ms = (health["clock_ns"] - health["peers_heard_ns"].get(follower, 0)) / 1e6
+            if silent_ms >= health["election_timeout_ms"]:
+                return
+            require(time.monotonic() < deadline, f"the leader still hears from {follower}, which was killed")
+            time.sleep(POLL_S)
 
 
 class _FileSizes:
@@ -93,9 +113,7 @@ async def _fill(cluster: Cluster, traffic: int, sizes: _FileSizes, scale: Scale)
             await publisher.send_many(TOPIC, [block[at : at + MESSAGE_BYTES] for at in range(BATCH)])
         await publisher.flush()
     seconds = trio.current_time() - began
-    waits_s = probe.waits_s[int(RAMP * len(probe.waits_s)) :]
-    fifth = max(1, len(waits_s) // 5)
-    first, last = (statistics.median(part) for part in (waits_s[:fifth], waits_s[-fifth:]))
+    first, last = first_and_last_latency_s(probe, traffic)
     require_time(
         last <= scale.time_limit(SLOWER_MAX) * first,
         f"a publish took {first * 1e3:.1f} ms at first and {last * 1e3:.1f} ms at last",
@@ -106,6 +124,21 @@ async def _fill(cluster: Cluster, traffic: int, sizes: _FileSizes, scale: Scale)
         "MB/s": round(traffic / 1e6 / seconds, 1),
         "latency ms": f"{first * 1e3:.1f} -> {last * 1e3:.1f}",
     }
+
+
+def first_and_last_latency_s(probe: Probe, traffic: int) -> tuple[float, float]:
+    """The medians of the first and the last fifth of the probes under full load.
+
+    While the producer's window fills and empties, a probe waits behind less. A probe's seq tells whether it did.
+    """
+    waits_s = []
+    for (_, seq), wait_s in zip(probe.acked, probe.waits_s, strict=True):
+        bytes_before = seq * MESSAGE_BYTES
+        if IN_FLIGHT_BYTES <= bytes_before <= traffic - IN_FLIGHT_BYTES:
+            waits_s.append(wait_s)
+    fifth = len(waits_s) // 5
+    require(fifth > 0, f"only {len(waits_s)} probes were acknowledged under full load")
+    return statistics.median(waits_s[:fifth]), statistics.median(waits_s[-fifth:])
 
 
 def _wait_converged(cluster: Cluster, sizes: _FileSizes) -> list[str]:
