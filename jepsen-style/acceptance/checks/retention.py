@@ -1,6 +1,6 @@
 """A log gets many times its size limit: the files stay below twice the limit, and a stopped node catches up.
 
-Latency at the end is compared with latency at the beginning of the same run.
+Latency at the end is compared with latency in the same run before the log reaches its limit.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import hashlib
 import random
 import statistics
 import time
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import trio
@@ -26,11 +27,10 @@ from lanyinglog.errors import Trimmed
 TOPIC = "check.retention"
 MESSAGE_BYTES = 1_000
 BATCH = 200
-SILENT_S_MAX = 30.0
+DOWN_S_MAX = 30.0
 CATCH_UP_S_MAX = 120.0
 SLOWER_MAX = 3.0
-"""The median latency of the last fifth of the probes under full load may be this many times that of the first fifth.
-Other programs on the machine disturb both."""
+"""The median latency at the end may be this many times that before trimming. Other programs disturb both."""
 IN_FLIGHT_BYTES = WINDOW * FILLED_BYTES_MAX
 """What the producer keeps in flight. A probe waits behind that much, so the traffic decides the number of probes."""
 
@@ -47,7 +47,7 @@ def run(scale: Scale) -> dict[str, Any]:
         cluster.kill(absent)
         _wait_counts_as_down(cluster, absent["node"])
         sizes = _FileSizes(cluster, bound)
-        figures = trio.run(_fill, cluster, traffic, sizes, scale)
+        figures = trio.run(_fill, cluster, traffic, bound, sizes, scale)
         began = time.monotonic()
         with cluster.starting():
             seen = _wait_converged(cluster, sizes)
@@ -61,20 +61,23 @@ def run(scale: Scale) -> dict[str, Any]:
 
 
 def _wait_counts_as_down(cluster: Cluster, follower: str) -> None:
-    """Waits until the leader has heard nothing from ``follower`` for an election timeout.
-
-    Until then it keeps a further quarter of the limit for that follower, and the smallest limit has no room for that.
-    """
-    deadline = time.monotonic() + SILENT_S_MAX
-    leader = cluster.leader()
-    with lanyinglog.sync.connect(leader["client"]) as client:
-        while True:
-            [health] = (row["health"] for row in client.status() if row.get("node") == leader["node"])
-            silent_ms = (health["clock_ns"] - health["peers_heard_ns"].get(follower, 0)) / 1e6
-            if silent_ms >= health["election_timeout_ms"]:
-                return
-            require(time.monotonic() < deadline, f"the leader still hears from {follower}, which was killed")
+    """Until then the leader keeps a further quarter of the limit for ``follower``, which with the smallest limit brings
+    the file close to its bound."""
+    deadline = time.monotonic() + DOWN_S_MAX
+    with lanyinglog.sync.connect(cluster.servers) as client:
+        while not counts_as_down(follower, client.status()):
+            require(time.monotonic() < deadline, f"no leader has counted {follower} as down within {DOWN_S_MAX:g} s")
             time.sleep(POLL_S)
+
+
+def counts_as_down(follower: str, statuses: Sequence[Mapping[str, Any]]) -> bool:
+    """Whether a leader answers, and has heard nothing from ``follower`` for an election timeout."""
+    for status in statuses:
+        if status["role"] == "leader":
+            health = status["health"]
+            silent_ms = (health["clock_ns"] - health["peers_heard_ns"].get(follower, 0)) / 1e6
+            return silent_ms >= health["election_timeout_ms"]
+    return False
 
 
 class _FileSizes:
@@ -99,7 +102,7 @@ class _FileSizes:
             await trio.sleep(0.1)
 
 
-async def _fill(cluster: Cluster, traffic: int, sizes: _FileSizes, scale: Scale) -> dict[str, Any]:
+async def _fill(cluster: Cluster, traffic: int, bound: int, sizes: _FileSizes, scale: Scale) -> dict[str, Any]:
     probe = Probe(cluster.servers, pause_s=0.0)  # the bulk load sets its pace
     rng = random.Random(7)
     began = trio.current_time()
@@ -108,12 +111,13 @@ async def _fill(cluster: Cluster, traffic: int, sizes: _FileSizes, scale: Scale)
         lanyinglog.connect(cluster.servers) as client,
         client.publisher() as publisher,
     ):
+        await probe.wait_more(1)  # a probe that is still connecting could miss the time before trimming
         for _ in range(traffic // (MESSAGE_BYTES * BATCH)):
             block = rng.randbytes(MESSAGE_BYTES + BATCH)  # slices of it can't be compressed
             await publisher.send_many(TOPIC, [block[at : at + MESSAGE_BYTES] for at in range(BATCH)])
         await publisher.flush()
     seconds = trio.current_time() - began
-    first, last = first_and_last_latency_s(probe, traffic)
+    first, last = first_and_last_latency_s(probe, traffic=traffic, bound=bound)
     require_time(
         last <= scale.time_limit(SLOWER_MAX) * first,
         f"a publish took {first * 1e3:.1f} ms at first and {last * 1e3:.1f} ms at last",
@@ -126,19 +130,25 @@ async def _fill(cluster: Cluster, traffic: int, sizes: _FileSizes, scale: Scale)
     }
 
 
-def first_and_last_latency_s(probe: Probe, traffic: int) -> tuple[float, float]:
-    """The medians of the first and the last fifth of the probes under full load.
+def first_and_last_latency_s(probe: Probe, *, traffic: int, bound: int) -> tuple[float, float]:
+    """The median latencies before the log reaches its ``bound``, and in the last fifth of the ``traffic``.
 
-    While the producer's window fills and empties, a probe waits behind less. A probe's seq tells whether it did.
+    Both leave out one window of the producer at the ends of the run, where a probe has little to wait behind.
     """
+    end = traffic - IN_FLIGHT_BYTES
+    first = _median_latency_s(probe, from_bytes=IN_FLIGHT_BYTES, to_bytes=bound)
+    last = _median_latency_s(probe, from_bytes=end - traffic // 5, to_bytes=end)
+    return first, last
+
+
+def _median_latency_s(probe: Probe, *, from_bytes: int, to_bytes: int) -> float:
+    """Of the probes that were stored in this part of the traffic."""
     waits_s = []
     for (_, seq), wait_s in zip(probe.acked, probe.waits_s, strict=True):
-        bytes_before = seq * MESSAGE_BYTES
-        if IN_FLIGHT_BYTES <= bytes_before <= traffic - IN_FLIGHT_BYTES:
+        if from_bytes <= seq * MESSAGE_BYTES <= to_bytes:
             waits_s.append(wait_s)
-    fifth = len(waits_s) // 5
-    require(fifth > 0, f"only {len(waits_s)} probes were acknowledged under full load")
-    return statistics.median(waits_s[:fifth]), statistics.median(waits_s[-fifth:])
+    require(bool(waits_s), f"no probe was stored between {from_bytes / 1e6:.0f} and {to_bytes / 1e6:.0f} MB")
+    return statistics.median(waits_s)
 
 
 def _wait_converged(cluster: Cluster, sizes: _FileSizes) -> list[str]:
