@@ -11,6 +11,12 @@ from support.docs.guide import Guide
 from support.ports import free_port
 
 
+@pytest.fixture(autouse=True)
+def _tomcat_directory(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Spring Boot leaves a folder in the system's temporary directory otherwise, also in a test of a release."""
+    monkeypatch.setenv("SERVER_TOMCAT_BASEDIR", str(tmp_path_factory.getbasetemp() / "tomcat"))
+
+
 @pytest.fixture
 def guide(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Guide]:
     """For a test with ``@follows(PAGE)``."""

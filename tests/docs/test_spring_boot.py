@@ -77,7 +77,7 @@ def test_an_order_is_billed_although_its_worker_gets_sigterm(tmp_path: Path) -> 
             process.terminate()
             assert process.wait(RUN_S_MAX) == 128 + signal.SIGTERM
 
-        web = start("--server.port=0", f"--server.tomcat.basedir={tmp_path / 'tomcat'}")
+        web = start("--server.port=0")
         shop = "http://127.0.0.1:" + wait_for_line(web, r"Tomcat started on port (\d+)")[1]
         bearer = "Bearer " + fetch(f"{shop}/token?user=anna")
         assert json.loads(fetch(f"{node}/v1/rights", Authorization=bearer))["user"] == "anna"
