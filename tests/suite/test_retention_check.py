@@ -1,4 +1,4 @@
-"""The check ``retention`` starts its load when the follower counts as down, and compares latencies under that load."""
+"""The check ``retention`` tells when a follower counts as down, and which latencies to compare."""
 
 import pytest
 from acceptance.assertions import Violated
@@ -46,7 +46,8 @@ def status(role, *, silent_s):
     return {"role": role, "health": health}
 
 
-def test_a_follower_counts_as_down_only_by_the_word_of_a_leader():
+def test_a_follower_counts_as_down_only_if_the_leader_has_not_heard_from_it():
     assert counts_as_down("n3", [UNREACHABLE, status("leader", silent_s=2)])
+    assert counts_as_down("never heard", [status("leader", silent_s=0)])
     assert not counts_as_down("n3", [UNREACHABLE, status("leader", silent_s=1)])
     assert not counts_as_down("n3", [UNREACHABLE, status("follower", silent_s=9)])

@@ -61,8 +61,10 @@ def run(scale: Scale) -> dict[str, Any]:
 
 
 def _wait_counts_as_down(cluster: Cluster, follower: str) -> None:
-    """Until then the leader keeps a further quarter of the limit for ``follower``, which with the smallest limit brings
-    the file close to its bound."""
+    """Waits until the leader counts ``follower`` as down.
+
+    Until then it keeps a further quarter of the limit, which with the smallest limit brings the file near its bound.
+    """
     deadline = time.monotonic() + DOWN_S_MAX
     with lanyinglog.sync.connect(cluster.servers) as client:
         while not counts_as_down(follower, client.status()):
@@ -142,7 +144,7 @@ def first_and_last_latency_s(probe: Probe, *, traffic: int, bound: int) -> tuple
 
 
 def _median_latency_s(probe: Probe, *, from_bytes: int, to_bytes: int) -> float:
-    """Of the probes that were stored in this part of the traffic."""
+    """The median latency of the probes that were stored in this part of the traffic."""
     waits_s = []
     for (_, seq), wait_s in zip(probe.acked, probe.waits_s, strict=True):
         if from_bytes <= seq * MESSAGE_BYTES <= to_bytes:
