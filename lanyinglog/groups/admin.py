@@ -262,7 +262,7 @@ def _unasked_filters(dispatcher: Dispatcher | None, filters: Sequence[str]) -> l
 
 
 def _describe_worker(member: Member, connection: MemberConnection | None) -> dict[str, Any]:
-    recent = member.health.recent(time.time_ns())
+    recent = member.outcomes.recent(time.time_ns())
     return {
         "member": member.id,
         "address": None if connection is None else connection.address,
@@ -274,5 +274,5 @@ def _describe_worker(member: Member, connection: MemberConnection | None) -> dic
         "silent": member.is_silent,
         "recent_jobs": recent.jobs,
         "recent_failures": recent.failures,
-        "failing": member.health.is_failing,
+        "failing": member.breaker.is_failing,
     }

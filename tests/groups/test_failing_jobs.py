@@ -10,8 +10,7 @@ import pytest
 import trio
 from support.groups.virtual_node import GROUP, TOPIC, virtual_node
 
-from lanyinglog.groups.delivery.health import FIRST_SCORE, PROBE_S
-from lanyinglog.groups.delivery.retry_routing import LAST_ATTEMPT_S
+from lanyinglog.groups.delivery.health import COOLDOWN_S, FAILED_JOBS
 
 pytestmark = pytest.mark.trio
 MODES = pytest.mark.parametrize("mode", ["shared", "key_shared"])
@@ -71,57 +70,90 @@ async def trickle(node, jobs, interval_s):
         await trio.sleep(interval_s)
 
 
+async def described_workers(node):
+    return (await node.client.ask("group_info", group=GROUP))["workers"]
+
+
 @MODES
-async def test_a_broken_worker_gets_only_probes_beside_free_slots_and_recovers_by_one(mode, autojump_clock):
+async def test_a_worker_is_served_last_after_a_failure_and_recovers_by_one_success(mode, autojump_clock):
     bad = broken()
     async with virtual_node() as node, working(node, Handler(0.3), bad, slots=8, mode=mode, max_deliver=2):
         await trickle(node, 150, 0.1)
-        group = await settled(node)
-        assert group["letters"] == 0
-        assert FIRST_SCORE < len(bad.failed) <= FIRST_SCORE + 15 / PROBE_S
-        workers = [(worker["failing"], worker["recent_failures"]) for worker in group["workers"]]
-        assert workers == [(False, 0), (True, len(bad.failed))]
+        assert (await settled(node))["letters"] == 0
+        assert 2 <= len(bad.failed) <= 1 + 15 / COOLDOWN_S
+        assert [worker["recent_failures"] for worker in await described_workers(node)] == [0, len(bad.failed)]
         bad.fails = lambda job: False
         await trickle(node, 80, 0.1)
         assert len(bad.done) > 10
 
 
 @MODES
+async def test_a_failing_worker_gets_one_first_attempt_for_each_cooldown(mode, autojump_clock):
+    bad = broken()
+    async with virtual_node() as node, working(node, Handler(0.5), bad, slots=4, mode=mode):
+        await node.publish([b"%d" % number for number in range(400)])
+        await trio.sleep(2)
+        assert [worker["failing"] for worker in await described_workers(node)] == [False, True]
+        found_after = len(bad.failed)
+        await trio.sleep(4 * COOLDOWN_S)
+        assert FAILED_JOBS <= found_after < 100, "its reports take a few round trips"
+        assert bad.failed[found_after:] == [400, 399, 398, 397]
+        bad.fails = lambda job: False
+        await trio.sleep(COOLDOWN_S + 1)
+        assert len(bad.done) > 100
+
+
+@MODES
+async def test_a_job_that_outlasts_the_cooldown_lets_a_failing_worker_fill_its_slots(mode, autojump_clock):
+    repaired = broken()
+    async with virtual_node() as node, working(node, Handler(500), repaired, slots=4, mode=mode):
+        await node.publish([b"%d" % number for number in range(100)])
+        await trio.sleep(2)
+        repaired.job_s = 500
+        busy_slots = []
+        for _ in range(3):
+            busy_slots.append((await described_workers(node))[1]["busy_slots"])
+            await trio.sleep(COOLDOWN_S)
+    assert busy_slots == [0, 1, 4]
+
+
+async def test_a_failing_worker_gets_all_jobs_once_the_healthy_one_has_left(autojump_clock):
+    bad = broken()
+    async with virtual_node() as node, working(node, bad, backoff=60):
+        async with working(node, Handler(500)):
+            await node.publish([None] * 100)
+            await trio.sleep(1)
+            assert len(bad.failed) < 50
+        await trio.sleep(1)
+        assert len(bad.failed) == 100
+
+
+@MODES
 @pytest.mark.parametrize("round_trip_s", [0.001, 0.1], ids=["near", "distant"])
-@pytest.mark.parametrize("max_deliver", [2, 10])
-async def test_a_broken_worker_neither_buries_nor_delays_a_backlog(mode, round_trip_s, max_deliver, autojump_clock):
+@pytest.mark.parametrize(("max_deliver", "buried_max"), [(2, 2), (3, 0), (10, 0)])
+async def test_a_broken_worker_does_not_delay_a_backlog(mode, round_trip_s, max_deliver, buried_max, autojump_clock):
+    """It gets two probes. Once no first attempt is left, those may be last attempts."""
     good = Handler(0.5)
     options = {"slots": 4, "mode": mode, "max_deliver": max_deliver}
     async with virtual_node(round_trip_s) as node, working(node, good, good, broken(), **options):
         began = trio.current_time()
         await node.publish([b"%d" % (number % 80) for number in range(240)])
-        assert (await settled(node))["letters"] == 0
+        assert (await settled(node))["letters"] <= buried_max
         assert trio.current_time() - began < 1.5 * 240 * 0.5 / 8
     if mode == "key_shared":
         by_key = sorted((job for _, job in good.done), key=lambda job: job.key)
         assert by_key == sorted(by_key, key=lambda job: (job.key, job.seq))
 
 
-async def test_a_worker_that_breaks_after_many_successes_buries_no_job(autojump_clock):
-    good, breaking = Handler(), Handler()
-    async with virtual_node() as node, working(node, good, breaking, max_deliver=2):
-        await trickle(node, 20, 0.1)
-        good.job_s = 3
+async def test_a_worker_that_breaks_at_full_speed_gives_back_what_it_has_prefetched(autojump_clock):
+    breaking = Handler(0.001)
+    async with virtual_node() as node, working(node, Handler(500), breaking):
+        await node.publish([None] * 2_000)
+        await trio.sleep(0.5)
+        breaking.job_s = 0.02
         breaking.fails = lambda job: True
-        await node.publish([None] * 6)
-        assert (await settled(node))["letters"] == 0
-
-
-async def test_a_broken_worker_gets_one_last_attempt_of_a_long_backlog(autojump_clock):
-    async with virtual_node() as node, working(node, Handler(5), broken(), max_deliver=2):
-        await node.publish([None] * 40)
-        assert (await settled(node))["letters"] == 1
-
-
-async def test_broken_workers_do_not_pass_a_job_around_until_it_is_dead(autojump_clock):
-    async with virtual_node() as node, working(node, Handler(2), broken(), broken(), max_deliver=2):
-        await node.publish([None] * 8)
-        assert (await settled(node))["letters"] == 0
+        await trio.sleep(COOLDOWN_S - 1)
+    assert FAILED_JOBS <= len(breaking.failed) < 3 * FAILED_JOBS
 
 
 async def test_first_attempts_that_are_the_last_wait_for_healthy_workers(autojump_clock):
@@ -131,16 +163,36 @@ async def test_first_attempts_that_are_the_last_wait_for_healthy_workers(autojum
 
 
 @MODES
-async def test_a_last_attempt_waits_a_minute_for_a_busy_worker(mode, autojump_clock):
-    bad = broken()
-    async with virtual_node() as node, working(node, Handler(500), mode=mode, max_deliver=3):
+async def test_a_bad_job_uses_up_its_attempts_beside_a_busy_worker(mode, autojump_clock):
+    idle = broken()
+    async with virtual_node() as node, working(node, Handler(500), mode=mode, max_deliver=12, backoff=0.2):
         await trickle(node, 1, 2)
-        async with working(node, bad):
+        async with working(node, idle):
             await node.publish([b"other"])
-            await trio.sleep(LAST_ATTEMPT_S)
-            assert bad.failed == [2, 2]
-            await trio.sleep(5)
-            assert bad.failed == [2, 2, 2]
+            await trio.sleep(COOLDOWN_S)
+            assert idle.failed == [2] * 12
+
+
+async def test_one_batch_does_not_make_a_worker_failing(autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, backoff=0) as jobs:
+        await node.publish([None] * 31)
+        await trio.sleep(1)
+        batch = await jobs.next_batch(30)
+        [further] = await jobs.next_batch(1)
+        failing = []
+        for failed in batch, [further]:
+            for job in failed:
+                job.fail()
+            await jobs.flush()
+            failing.append((await described_workers(node))[0]["failing"])
+    assert failing == [False, True]
+
+
+async def test_the_failures_of_an_exclusive_worker_are_shown_and_open_no_circuit(autojump_clock):
+    async with virtual_node() as node, working(node, broken(), mode="exclusive", max_deliver=1):
+        await node.publish([None] * 20)
+        [worker] = (await settled(node))["workers"]
+    assert (worker["recent_failures"], worker["failing"]) == (20, False)
 
 
 @pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
@@ -166,8 +218,8 @@ async def test_delays_and_rejections_say_nothing_of_a_worker(end, autojump_clock
     assert not any(worker["failing"] for worker in group["workers"])
 
 
-@pytest.mark.parametrize(("is_shared", "seconds_max"), [(True, 30), (False, LAST_ATTEMPT_S + 25)])
-async def test_a_worker_recovers_although_only_last_attempts_are_left(is_shared, seconds_max, autojump_clock):
+@pytest.mark.parametrize("is_shared", [True, False])
+async def test_a_worker_recovers_although_only_last_attempts_are_left(is_shared, autojump_clock):
     large = broken()
     small = broken() if is_shared else Handler(1)
     async with (
@@ -179,7 +231,7 @@ async def test_a_worker_recovers_although_only_last_attempts_are_left(is_shared,
         await trio.sleep(6)
         large.job_s = small.job_s = 1
         large.fails = small.fails = lambda job: False
-        with trio.fail_after(seconds_max):
+        with trio.fail_after(30):
             assert (await settled(node))["letters"] == 0
 
 

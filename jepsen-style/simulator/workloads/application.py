@@ -24,7 +24,7 @@ from lanyinglog.format import groups
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.groups import admin, coordinator, delayed_publisher
 from lanyinglog.groups import group as active_group
-from lanyinglog.groups.delivery import acknowledgements, dispatcher, health, reclaiming, retry_routing
+from lanyinglog.groups.delivery import acknowledgements, dispatcher, health, reclaiming
 from lanyinglog.net.address import Address
 from lanyinglog.session.groups import member as group_member
 from lanyinglog.tasks import backoff
@@ -176,7 +176,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
     periods += [(acknowledgements, "BACKOFF_S"), (acknowledgements, "BACKOFF_S_MAX"), (group_member, "SILENCE_S_MIN")]
     periods += [(reclaiming, name) for name in ("FRESH_S", "ASK_INTERVAL_S", "LIMITED_S", "FETCH_RETURNS_S")]
     periods += [(reclaiming, "STARTING_S")]
-    periods += [(health, "PROBE_S"), (retry_routing, "RETRY_S"), (retry_routing, "LAST_ATTEMPT_S")]
+    periods += [(health, "COOLDOWN_S")]
     periods += [(dispatcher, "QUIET_S_MAX"), (demand, "PERIOD_S")]
     return [
         (connection, "_open_stream", open_stream),

@@ -142,6 +142,7 @@ class GroupMembership:
                 self._died(member, wall_ns)
                 self._state.roster.remove(member)
             self._expire(member, now, wall_ns)
+            member.tick_breaker(now)
             if member.is_evicted:
                 self.evicted.append(member)
 
@@ -249,4 +250,4 @@ def _due_at(member: Member) -> float:
     """When the next timer of ``member`` ends. One that is in an unusual state is looked at in every tick."""
     if not member.is_responsive or member.stands_by is not None:
         return -math.inf
-    return min(member.heard_at + member.silence_s, member.expires_at)
+    return min(member.heard_at + member.silence_s, member.expires_at, member.breaker.due_at)

@@ -204,8 +204,7 @@ def test_a_message_that_is_tried_for_ever_never_ends_the_leader() -> None:
 def test_a_key_does_not_wait_for_a_failed_message_that_was_trimmed() -> None:
     """Found by the simulator (seed 125): the lane waited until the next change of leader."""
     sim = GroupSimulation(Mode.KEY_SHARED, 1, max_deliver=0)
-    sim.credit = 8
-    sim.lose_the_connection(0, True)
+    sim.work_alone(credit=8)
     sim.publish("orders", [b"a", b"a"])
     sim.take(0)
     sim.say(0, AckKind.FAIL, 1)
