@@ -23,6 +23,8 @@ from lanyinglog.pusher.meters import Meter
 
 ACK_TIMEOUT_S = 5
 """How long a frozen pusher holds up the keys of its jobs. A transaction in flight extends it."""
+SPLIT_AFTER = 2
+"""For `Jobs.next_batch`. The pusher fails no batch for a rate limit, so a second failure points to a bad job."""
 
 PlanJobs = Callable[[Client, Sequence[Job], Changes], Awaitable[int]]
 """Reads what it needs, and adds the changes for the first of the jobs, at least one. Returns how many those are."""
@@ -55,7 +57,7 @@ async def work_in_transactions(
         ) as jobs,
     ):
         while True:
-            batch = await jobs.next_batch(batch_max, whole_keys=True)
+            batch = await jobs.next_batch(batch_max, whole_keys=True, split_after=SPLIT_AFTER)
             while batch:
                 changes = Changes()
                 done = await plan(client, batch, changes)

@@ -10,6 +10,8 @@ import pytest
 import trio
 from support.groups.virtual_node import GROUP, TOPIC, virtual_node
 
+from lanyinglog.client.consumer import batch_sizes
+from lanyinglog.errors import BadRequest
 from lanyinglog.groups.delivery.health import COOLDOWN_S, FAILED_JOBS
 
 pytestmark = pytest.mark.trio
@@ -279,6 +281,95 @@ async def batching(node, fails, *, workers=1, **options):
         tasks.cancel_scope.cancel()
 
 
+async def sizes_of_attempts(node, jobs, end, attempts, **options):
+    """The size of the batch in which job 1 comes at each attempt, if ``end(batch)`` ends each batch."""
+    sizes = []
+    while len(sizes) < attempts:
+        await trio.sleep(1)  # all retries are due, and have arrived
+        seen = set()
+        while len(seen) < node.published:
+            batch = await jobs.next_batch(100, **options)
+            seqs = {job.seq for job in batch}
+            seen |= seqs
+            if 1 in seqs:
+                sizes.append(len(batch))
+            await end(batch)
+    return sizes
+
+
+async def fail_all(batch):
+    for job in batch:
+        job.fail()
+
+
+@pytest.mark.parametrize(
+    ("options", "sizes"),
+    [
+        ({}, [100, 100, 100, 100, 100, 25, 6, 1]),
+        ({"split_after": 2}, [100, 100, 25, 6, 1, 1, 1, 1]),
+        ({"split_after": 50}, [100] * 7 + [1]),
+        ({"split_after": None}, [100] * 8),
+    ],
+    ids=["default", "early", "only the last attempt", "never"],
+)
+async def test_batches_shrink_from_split_after_failures_on(options, sizes, autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=8, backoff=0.5) as jobs:
+        await node.publish([None] * 100)
+        assert await sizes_of_attempts(node, jobs, fail_all, 8, **options) == sizes
+
+
+async def test_a_delayed_batch_stays_whole_until_it_fails_without_a_delay(autojump_clock):
+    async def delay_and_raise(batch):
+        async with jobs.transaction(*batch):
+            for job in batch:
+                job.fail("429", delay=0.5)
+            raise ConnectionError
+
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=8, backoff=0.5) as jobs:
+        await node.publish([None] * 100)
+        assert await sizes_of_attempts(node, jobs, delay_and_raise, 6) == [100] * 6
+        assert await sizes_of_attempts(node, jobs, fail_all, 2) == [100, 1]
+
+
+@pytest.mark.parametrize("is_transaction", [False, True], ids=["ack", "transaction"])
+async def test_a_job_that_fails_beside_a_success_comes_in_a_full_batch_at_its_last_attempt(
+    is_transaction, autojump_clock
+):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=2, backoff=0.5) as jobs:
+        await node.publish([None] * 10)
+        await trio.sleep(1)
+        *refused, stored = await jobs.next_batch(100)
+        await fail_all(refused)
+        if is_transaction:
+            async with jobs.transaction(stored) as result:
+                result.publish("results", b"")
+        else:
+            stored.ack()
+        await node.publish([None] * 10)
+        await trio.sleep(1)
+        assert len(await jobs.next_batch(100)) == 19
+
+
+async def test_a_worker_remembers_only_its_latest_failures(monkeypatch, autojump_clock):
+    monkeypatch.setattr(batch_sizes, "REMEMBERED_JOBS_MAX", 7)
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=2) as jobs:
+        await node.publish([None] * 10)
+        await trio.sleep(1)
+        for job in await jobs.next_batch(100):
+            job.fail(delay=0.1)
+        await trio.sleep(1)
+        assert [len(await jobs.next_batch(100)) for _ in range(4)] == [1, 1, 1, 7]
+
+
+@pytest.mark.parametrize("split_after", [0, -1, 2.5, True, "5"])
+async def test_an_invalid_split_after_is_refused_before_a_job_is_taken(split_after, autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs:
+        await node.publish([None])
+        with pytest.raises(BadRequest, match="split_after must be"):
+            await jobs.next_batch(split_after=split_after)
+        assert [job.deliveries for job in await jobs.next_batch()] == [1]
+
+
 @pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
 @pytest.mark.parametrize("workers", [1, 2])
 @pytest.mark.parametrize("max_deliver", [2, 3, 10])
@@ -305,7 +396,7 @@ async def test_batches_grow_again_after_an_outage(caplog, autojump_clock):
     caplog.set_level(logging.ERROR)
     async with virtual_node() as node:
         await node.publish([None] * 500)
-        ends_at = trio.current_time() + 3.5
+        ends_at = trio.current_time() + 4.5
         async with batching(node, lambda _: trio.current_time() < ends_at) as batches:
             assert (await settled(node))["letters"] == 0
     assert len(batches) < 20

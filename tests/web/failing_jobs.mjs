@@ -41,5 +41,35 @@ assert.match(job.headers["dead-trace"], /\nbill \(.*failing_jobs.mjs:18:\d+\)$/)
 assert.doesNotMatch(job.headers["dead-trace"], /secret/)
 assert.equal(warnings.filter((parts) => parts.includes("refunds.>")).length, 1)
 await jobs.leave()
+
+/** The size of the batch in which the first of 16 jobs comes at each of its five attempts. */
+async function sizesOfAttempts(name, end, options) {
+  const topic = `${group}-${name}`
+  await Promise.all(Array.from({ length: 16 }, (_, number) => client.publish(topic, `${number}`)))
+  const worker = client.work(topic, topic, { mode, maxDeliver: 5, backoff: 3600 })
+  const sizes = []
+  while (sizes.length < 5) {
+    const batches = []
+    while (batches.flat().length < 16) {
+      batches.push(await worker.nextBatch(16, options))
+      if (batches.at(-1).some((job) => job.text === "0")) sizes.push(batches.at(-1).length)
+    }
+    for (const job of batches.flat()) end(job)
+    await worker.flush()
+    await client.ask("group_retry", { group: topic })
+  }
+  await worker.leave()
+  return sizes
+}
+if (mode === "shared") {
+  const fail = (job) => job.fail()
+  const delay = (job) => job.fail("429", { delay: 3600 })
+  assert.deepEqual((await sizesOfAttempts("default", fail)).slice(1), [16, 16, 16, 1])
+  assert.deepEqual((await sizesOfAttempts("never", fail, { splitAfter: null })).slice(1), [16, 16, 16, 16])
+  assert.deepEqual((await sizesOfAttempts("delayed", delay, { splitAfter: 1 })).slice(1), [16, 16, 16, 16])
+  const [, second, third] = await sizesOfAttempts("early", fail, { splitAfter: 2 })
+  assert.deepEqual([second, third], [16, 4])
+  await assert.rejects(jobs.nextBatch(16, { splitAfter: 0 }), /splitAfter must be/)
+}
 await client.close()
 console.log("done")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
 from sys import modules
 from types import TracebackType
 from typing import Any, Protocol, Self, overload
@@ -39,6 +40,13 @@ class Owner(Protocol):
         """Reports that ``error`` interrupted a handler. What the worker does next decides whether ``job`` failed."""
 
 
+@dataclass(slots=True, eq=False)
+class BatchOutcome:
+    """What the jobs of one batch share. If one of them succeeds, the batch ``exempts_failures`` (`batch_sizes`)."""
+
+    exempts_failures: bool = False
+
+
 class _Recorded:
     """The result of ending a job. It is false, like None, and awaiting it does nothing.
 
@@ -67,6 +75,7 @@ class Job:
     """
 
     __slots__ = (
+        "_batch",
         "_failures",
         "_has_raised",
         "_max_deliver",
@@ -118,6 +127,7 @@ class Job:
         self.kept_at = 0.0
         self._failures = 0  # before this attempt
         self._max_deliver = max_deliver
+        self._batch: BatchOutcome | None = None
         self._outcome: AckKind | None = None  # known at once, whereas the worker's thread sets `ended`
         self._has_raised = False
         self._trace = ""

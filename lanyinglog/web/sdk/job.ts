@@ -17,6 +17,11 @@ export interface Transit {
   arrivedAt: number
 }
 
+/** What the jobs of one batch share. If one of them succeeds, the others that fail are exempt from splitting. */
+export interface BatchOutcome {
+  _exemptsFailures: boolean
+}
+
 /** A consumer-group message, held by one worker at a time. Ending it does not wait; `jobs.flush()` does. */
 export class Job extends Message {
   ended = false
@@ -32,6 +37,8 @@ export class Job extends Message {
   _failures = 0
   /** @internal */
   _maxDeliver = 0
+  /** @internal */
+  _batch: BatchOutcome | null = null
   /** @internal */
   _trace = ""
   /** @internal What the leader is told, until an exception for it has been logged. */

@@ -6,7 +6,7 @@
  */
 import { type Transaction, collect } from "./atomic_write.js"
 import { type Draft, badBatch, checkFilter, encodeBatch, encodeRuns } from "./batch.js"
-import { BatchSizes } from "./batch_sizes.js"
+import { BatchSizes, SPLIT_AFTER } from "./batch_sizes.js"
 import { type Frame, crc32c, pack, lastOf } from "./codec.js"
 import { type Attempt, type Condition, writeIf } from "./conditions.js"
 import { type StartOption, parseStart } from "./cursor.js"
@@ -166,15 +166,21 @@ export class Jobs implements AsyncIterableIterator<Job> {
   }
   /**
    * Waits for the next job, and returns it with those that can start at once: at most `limit`, and one of a key.
-   * Jobs that have failed repeatedly come in smaller batches, and in the end alone.
+   *
+   * A job that has failed comes alone at its last attempt. From `splitAfter` failures on, which is 5 by default, its
+   * batches shrink, and they grow again with each success. Neither applies if `splitAfter` is null, or to a job that
+   * this worker has failed with a `delay`, or in a batch of which another job succeeded.
    */
-  async nextBatch(limit = 100): Promise<Job[]> {
+  async nextBatch(limit = 100, { splitAfter = SPLIT_AFTER }: { splitAfter?: number | null } = {}): Promise<Job[]> {
+    if (splitAfter !== null && !(Number.isInteger(splitAfter) && splitAfter >= 1))
+      throw badRequest(`splitAfter must be a number of failures from 1 on, or null, not ${splitAfter}`)
     this._demand._prefetchesAll = true // or its batches would not be full
     const first = (await this.next()).value
     if (!first) return []
     const batch = [first]
-    const size = this._batchSizes.sizeFor(first, limit)
-    const fits = (job: Job) => this._batchSizes.sizeFor(job, limit) === size
+    this._batchSizes._beginBatch()
+    const size = this._batchSizes._sizeFor(first, limit, splitAfter)
+    const fits = (job: Job) => this._batchSizes._sizeFor(job, limit, splitAfter) === size
     while (batch.length < size) {
       let job = this._inflight.nextJob(now(), fits)
       this._sendDue()
@@ -185,7 +191,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
       if (!job) break
       batch.push(job)
     }
-    this._batchSizes.noteBatch(batch)
+    this._batchSizes._noteBatch(batch, splitAfter)
     for (const job of batch) if (job.lost) job.release() // its redelivery may be in the batch too
     return batch.filter((job) => !job.ended)
   }
@@ -233,6 +239,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
           throw error
         })
         if (stored || !jobs[1]) for (const one of jobs) this._inflight.settledByTransaction(one, !stored)
+        if (stored) for (const job of jobs) this._batchSizes._noteSuccess(job)
       }
       for (const one of jobs) {
         if (drafts.length) one.release() // unless it has ended, its results were not published
@@ -342,7 +349,9 @@ export class Jobs implements AsyncIterableIterator<Job> {
 
   /** @internal */
   end(job: Job, kind: number, reason?: string, delayMs?: number | null): void {
-    if (kind === AckKind.fail && delayMs === null) this._batchSizes.noteFailure()
+    if (job.ended) return
+    if (kind === AckKind.ack) this._batchSizes._noteSuccess(job)
+    if (kind === AckKind.fail) this._batchSizes._noteFailure(job, delayMs !== null)
     this._inflight.end(job, kind, reason, delayMs)
     this._sendDue()
   }

@@ -10,6 +10,10 @@ export interface Transit {
     leftAt: number;
     arrivedAt: number;
 }
+/** What the jobs of one batch share. If one of them succeeds, the others that fail are exempt from splitting. */
+export interface BatchOutcome {
+    _exemptsFailures: boolean;
+}
 /** A consumer-group message, held by one worker at a time. Ending it does not wait; `jobs.flush()` does. */
 export declare class Job extends Message {
     private readonly _owner;

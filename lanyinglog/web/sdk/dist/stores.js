@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 3e34464814405fd9 */
+/* lanyinglog, Apache-2.0, sources de6a6e3f8a548483 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -81,9 +81,14 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     next(): Promise<IteratorResult<Job, undefined>>;
     /**
      * Waits for the next job, and returns it with those that can start at once: at most `limit`, and one of a key.
-     * Jobs that have failed repeatedly come in smaller batches, and in the end alone.
+     *
+     * A job that has failed comes alone at its last attempt. From `splitAfter` failures on, which is 5 by default, its
+     * batches shrink, and they grow again with each success. Neither applies if `splitAfter` is null, or to a job that
+     * this worker has failed with a `delay`, or in a batch of which another job succeeded.
      */
-    nextBatch(limit?: number): Promise<Job[]>;
+    nextBatch(limit?: number, { splitAfter }?: {
+        splitAfter?: number | null;
+    }): Promise<Job[]>;
     return(): Promise<IteratorResult<Job, undefined>>;
     /** Calls `handle` for each job, up to `concurrency` at a time. See `Job.run`. */
     run(handle: (job: Job) => unknown, { concurrency }?: {
