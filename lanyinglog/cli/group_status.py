@@ -73,7 +73,7 @@ def _print_health(worker: dict[str, Any]) -> None:
         name += f", process {worker['process']}"
     output.note(f"{name}: {worker['recent_failures']:,} of {worker['recent_jobs']:,} recent jobs failed")
     if worker["failing"]:
-        output.note("  it has failed nearly all its jobs, so healthy workers are served first")
+        output.note("  its last ten jobs have failed, so beside a healthy worker it gets one every 5 s")
 
 
 def _options(options: dict[str, Any]) -> str:

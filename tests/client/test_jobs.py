@@ -439,15 +439,20 @@ def test_acks_wait_only_for_quick_jobs_and_only_for_a_moment(job_s: float, fewes
     assert fewest <= min(shared[:-1]) and max(shared) <= most
 
 
-@pytest.mark.parametrize(("job_s", "window"), [(0.001, 16), (0.9, 0)], ids=["waits for its connection", "blocks"])
+@pytest.mark.parametrize(("job_s", "window"), [(0.001, 21), (0.9, 0)], ids=["waits for its connection", "blocks"])
 def test_only_a_slow_handler_closes_the_window_and_nothing_is_given_back(job_s: float, window: int) -> None:
     inflight, demand = InflightJobs(cast(Any, None)), Demand(credit=100)
     inflight.joined(Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
     demand.joined(0, is_on=True)
     run = encode_run("a", [OutgoingMessage(b"x")] * 100)
     inflight.delivered(Deliver(0, (DeliveredRun([(1, 101)], 1, 0, 1, run),)), 0)
-    demand.job_started(0)
-    inflight.end(inflight.next_job(0), AckKind.ACK)
-    demand.slot_freed(1, job_s)
-    assert demand.update(inflight, 1, now=1).window == window
-    assert inflight.count_startable(100) == 99
+    for _ in range(16):  # these open the window
+        demand.job_started(0)
+        inflight.end(inflight.next_job(0), AckKind.ACK)
+    opened = demand.update(inflight, 0, now=0.05)
+    assert opened.window == 21
+    demand.job_started(0.05)
+    inflight.end(inflight.next_job(0.05), AckKind.ACK)
+    demand.slot_freed(1, 0.05 + job_s)
+    assert (demand.update(inflight, 1, now=1.05) or opened).window == window
+    assert inflight.count_startable(100) == 83

@@ -71,5 +71,31 @@ if (mode === "shared") {
   assert.deepEqual([second, third], [16, 4])
   await assert.rejects(jobs.nextBatch(16, { splitAfter: 0 }), /splitAfter must be/)
 }
+
+// An operator's changes reach the jobs that a worker has prefetched.
+const [kept, removed] = [`${group}-kept`, `${group}-removed`]
+for (const [number, topic] of [kept, removed, kept, removed, kept].entries())
+  await client.publish(topic, "", { key: `${number % 4}` })
+const behindRunning = Number(mode === "key_shared") // once given back, the last job waits for the first to end
+const sole = client.work(kept, [kept, removed], { mode })
+async function untilHeld(count) {
+  while ((await client.ask("group_info", { group: kept })).held !== count);
+}
+const [running] = await sole.nextBatch(1)
+running.guarded = true
+await untilHeld(5)
+await client.ask("group_pause", { group: kept, paused: true })
+await untilHeld(1)
+await client.ask("group_pause", { group: kept, paused: false })
+await untilHeld(5 - behindRunning)
+await client.setGroup(kept, { filter: kept })
+await untilHeld(3 - behindRunning)
+running.ack()
+for (let left = 2; left; left--) {
+  const { value: next } = await sole.next()
+  assert.equal(next.topic, kept)
+  next.ack()
+}
+await sole.leave()
 await client.close()
 console.log("done")

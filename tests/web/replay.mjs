@@ -90,7 +90,7 @@ function inflight() {
       const want = demand.update(it, freeSlots, now)
       return [want && [want.at_once, want.in_all, want.window, want.slots], demand.dueAt]
     },
-    reclaimed: (messages, seqs, freeSlots) => it.reclaimed(messages, seqs, freeSlots),
+    reclaimed: (...request) => it.reclaimed(...request),
     next_job: (now) => {
       const job = it.nextJob(now)
       return job && described(jobs[jobs.push(job) - 1])

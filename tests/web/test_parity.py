@@ -303,7 +303,7 @@ class Noted(InflightJobs):
 
     def reclaimed(self, request, free_slots):
         released = super().reclaimed(request, free_slots)
-        self._note("reclaimed", request.messages, list(request.seqs), free_slots, outcome=released)
+        self._note("reclaimed", request.messages, list(request.seqs), free_slots, request.everything, outcome=released)
         return released
 
     def next_job(self, now: float) -> Job | None:

@@ -168,6 +168,7 @@ EXAMPLES: dict[type[WireMessage], WireMessage] = {
         ),
         Settled(3, 70_002, RangeSet([(9, 10)])),
         Reclaim(20, RangeSet([(5, 25)])),
+        Reclaim(20, everything=True),
         Want(3, 40, 37, 8),
         HistoryRequest(("orders.*",), 50, "16@3f2a91c0", 4_096, 7),
         HistoryReply(push(4, 11, (Item(4, 1_000, 2, memoryview(RUNS[0])),)), 11, PageEnd.FULL, "5", "12"),

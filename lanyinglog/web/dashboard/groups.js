@@ -78,7 +78,7 @@ function workerRows(worker) {
     failuresCell(worker),
   )
   const rows = [row, noteRow(row.cells.length, "soft", whereItRuns(worker))]
-  if (worker.failing) rows.push(noteRow(row.cells.length, "soft mark", t`fails nearly all its jobs, so it is served last`))
+  if (worker.failing) rows.push(noteRow(row.cells.length, "soft mark", t`has failed its last ten jobs, so beside a healthy worker it gets one every 5 s`))
   return rows
 }
 

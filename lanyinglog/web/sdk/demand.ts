@@ -25,7 +25,7 @@ export class Demand {
   dueAt = Infinity
   private _isOn = false // whether the leader knows `want`
   private _hasAsked = false // whether the program has asked for a job yet
-  private _window: number
+  private _window = 0
   private _periodS = PERIOD_S
   private _periodBeganAt = -Infinity
   private _started = 0 // jobs, in this period
@@ -38,9 +38,7 @@ export class Demand {
   private _earned = 0 // the allowance, in starts
   private _hasGivenBack = false
 
-  constructor(private readonly _credit: number) {
-    this._window = _credit // jobs count as quick until a period has shown otherwise
-  }
+  constructor(private readonly _credit: number) {}
 
   joined(now: number, isOn: boolean): void {
     this._isOn = isOn

@@ -11,6 +11,7 @@ import { type Message, decodeRun } from "./batch.js"
 import { type Fields, type Frame, crc32c, pack, unpack, viewOf } from "./codec.js"
 import { damaged } from "./errors.js"
 import { AckKind, Job, type Transit } from "./job.js"
+import { uncovered } from "./routes.js"
 
 /** The most messages that one worker may hold. */
 export const HELD_MAX = 65_536
@@ -48,6 +49,7 @@ type Gaps = Map<number, number>
 const UNSENT = NaN
 const SENT = Infinity
 type Jobs = Map<number, Job>
+type GroupSettings = { mode: string; ack_timeout_s: number; max_deliver: number; filters?: string[] }
 
 const has = (ranges: Ranges, seq: number) => ranges.some(([start, stop]) => start <= seq && seq < stop)
 const ascending = (seqs: Iterable<number>) => [...new Set(seqs)].sort((one, other) => one - other)
@@ -173,7 +175,7 @@ export class InflightJobs {
   // ----------------------------------------------------------------------------------------- frames from the leader
   joined(working: Fields, lost: Ranges, askedAt: number, now: number): void {
     const { options, begin_ms, clock, reports, fences, wants } = working
-    const { mode, ack_timeout_s, max_deliver } = options as { mode: string; ack_timeout_s: number; max_deliver: number }
+    const { mode, ack_timeout_s, max_deliver, filters = [">"] } = options as GroupSettings
     this._maxDeliver = max_deliver
     this._mode = mode
     this._fences = !!fences
@@ -202,6 +204,14 @@ export class InflightJobs {
     this._wanted = this._announced = null
     this._reserved = new Set()
     this._unreported = [...this._begun.values(), ...this._acked.values(), ...this._failed]
+    this._releaseOtherTopics(filters)
+  }
+
+  /** Releases the prefetched jobs whose topics match none of `filters`. A redriven dead letter needs no filter. */
+  private _releaseOtherTopics(filters: string[]): void {
+    const jobs = [...this._ready.values()].filter((job) => job.originalSeq === job.seq)
+    const others = jobs.filter((job) => uncovered([job.topic], filters).length)
+    this._releaseNamed(others.map(({ seq }) => [seq, seq + 1]))
   }
 
   private _sampleClock(clockMs: number, askedAt: number, now: number): void {
@@ -393,12 +403,13 @@ export class InflightJobs {
   }
 
   /**
-   * Releases the prefetched jobs that the leader asks for, and returns their number. It keeps those for its own
-   * `freeSlots`, or two slow workers could pass a job back and forth for ever.
+   * Releases the prefetched jobs that the leader asks for, and returns their number. Unless that is `everything`, it
+   * keeps those for its own `freeSlots`, or two slow workers could pass a job back and forth for ever.
    */
-  reclaimed(messages: number, seqs: Ranges, freeSlots: number): number {
+  reclaimed(messages: number, seqs: Ranges, freeSlots: number, everything: boolean): number {
     const before = this._prefetched
-    if (!seqs.length) this._releaseNewest(Math.min(messages, before - freeSlots), this._busy)
+    if (everything) this._releaseAllPrefetched()
+    else if (!seqs.length) this._releaseNewest(Math.min(messages, before - freeSlots), this._busy)
     else if (!freeSlots || !this._countStartable()) this._releaseNamed(seqs)
     const released = before - this._prefetched
     if (released) this._withdraw()

@@ -473,7 +473,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         this._inflight.delivered(clock, runs, time)
       } else if (kind === Kind.settled) this._inflight.settled(number, clock, readRanges(body), time)
       else if (kind === Kind.reclaim) {
-        const released = this._inflight.reclaimed(messages, readRanges(body), this._freeSlots)
+        const released = this._inflight.reclaimed(messages, readRanges(body), this._freeSlots, !!header.everything)
         if (released) this._demand.gaveBack(released)
         this._sendWant()
       } else if (kind === Kind.unsubscribed) this.close()

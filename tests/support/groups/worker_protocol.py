@@ -346,6 +346,9 @@ class ProtocolSimulation(GroupSimulation):
     def stand_still(self, process: Process) -> None:
         process.still_until = self.now + self.random.choice((0.1, 1, 5, 70))
 
+    def pause_or_resume(self, _: Process) -> None:
+        self.group.paused = not self.group.paused and self.random.random() < 0.5
+
     def die(self, process: Process) -> None:
         self.hang_up(process)
         self.processes[self.processes.index(process)] = Process(self, process.name + "'")
@@ -379,7 +382,8 @@ class ProtocolSimulation(GroupSimulation):
                 process.step(self.now)
 
     def run_to_the_end(self) -> None:
-        self.go_on(BUSY_S, (self.hang_up, self.stand_still, self.die, self.another_leader))
+        self.go_on(BUSY_S, (self.hang_up, self.stand_still, self.die, self.another_leader, self.pause_or_resume))
+        self.group.paused = False
         self.shares, self.late_share = (1, 0, 0, 0), 0.0
         for _ in range(30):
             self.go_on(10)

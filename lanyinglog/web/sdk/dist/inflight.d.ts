@@ -80,6 +80,8 @@ export declare class InflightJobs {
     private _hasBegun;
     constructor(_owner: ConstructorParameters<typeof Job>[0]);
     joined(working: Fields, lost: Ranges, askedAt: number, now: number): void;
+    /** Releases the prefetched jobs whose topics match none of `filters`. A redriven dead letter needs no filter. */
+    private _releaseOtherTopics;
     private _sampleClock;
     delivered(clock: number, runs: DeliveredRun[], now: number): void;
     private _unpack;
@@ -109,10 +111,10 @@ export declare class InflightJobs {
     private _releaseSuccessors;
     private _release;
     /**
-     * Releases the prefetched jobs that the leader asks for, and returns their number. It keeps those for its own
-     * `freeSlots`, or two slow workers could pass a job back and forth for ever.
+     * Releases the prefetched jobs that the leader asks for, and returns their number. Unless that is `everything`, it
+     * keeps those for its own `freeSlots`, or two slow workers could pass a job back and forth for ever.
      */
-    reclaimed(messages: number, seqs: Ranges, freeSlots: number): number;
+    reclaimed(messages: number, seqs: Ranges, freeSlots: number, everything: boolean): number;
     /** Releases those of `seqs` that are prefetched, each with the rest of its lane. */
     private _releaseNamed;
     /** A lane is released whole or not at all, and those that are `busy` stay. */

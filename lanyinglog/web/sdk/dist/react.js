@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources de6a6e3f8a548483 */
+/* lanyinglog, Apache-2.0, sources 7219035569b41428 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
