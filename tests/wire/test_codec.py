@@ -143,6 +143,7 @@ OPTIONAL = {
     ("settle", "trace"),
     ("working", "wants"),
     ("working", "joint"),
+    ("spare", "everything"),
     ("want", "in_all"),
     ("want", "window"),
     ("want", "slots"),
