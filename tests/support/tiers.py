@@ -54,6 +54,7 @@ _PATHS = {
         "groups/delivery/test_gaps.py",
         "groups/delivery/test_worker_protocol.py",
         "groups/test_failing_jobs.py",
+        "groups/test_generated_workloads.py",
         "groups/test_job_order.py",
         "log/remote/test_feed.py",
         "log/test_retention.py",

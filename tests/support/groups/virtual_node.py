@@ -13,9 +13,13 @@ from session.harness import open_sessions
 
 import lanyinglog
 from lanyinglog.client.consumer.inflight import InflightJobs
-from lanyinglog.client.network import connection
 from lanyinglog.format.lineage import Era
 from support.memory_service import MemoryLease, MemoryLogService
+
+try:
+    from lanyinglog.client.network import connection
+except ImportError:  # `workloads` also runs this file on release 0.8.0
+    from lanyinglog.client import connection
 
 TOPIC = GROUP = "jobs"
 
@@ -112,7 +116,7 @@ class VirtualNode:
 
 
 @asynccontextmanager
-async def virtual_node(round_trip_s=0.001):
+async def virtual_node(round_trip_s=0.001, *, time_limit_s=1_000):
     service = MemoryLogService()
     service.led, service.lineage = MemoryLease(), (Era(1, 1),)
     delivered = InflightJobs.delivered
@@ -127,7 +131,7 @@ async def virtual_node(round_trip_s=0.001):
         with (
             patch.object(connection, "_open_stream", node.open_stream),
             patch.object(InflightJobs, "delivered", counted),
-            trio.fail_after(1_000),
+            trio.fail_after(time_limit_s),
         ):
             async with lanyinglog.connect("127.0.0.1:1") as node.client:
                 yield node
