@@ -119,6 +119,21 @@ async def test_a_job_that_outlasts_the_cooldown_lets_a_failing_worker_fill_its_s
     assert busy_slots == [0, 1, 4]
 
 
+@MODES
+async def test_a_new_leader_finds_a_broken_worker_again(mode, autojump_clock):
+    bad = broken()
+    async with virtual_node() as node, working(node, Handler(0.5), bad, slots=4, mode=mode):
+        await node.publish([b"%d" % number for number in range(600)])
+        await trio.sleep(3)
+        node.elect()
+        await trio.sleep(COOLDOWN_S)
+        assert sorted(worker["failing"] for worker in await described_workers(node)) == [False, True]
+        found_after = len(bad.failed)
+        await trio.sleep(4 * COOLDOWN_S)
+        assert len(bad.failed) - found_after <= 4
+        assert (await settled(node))["letters"] == 0
+
+
 async def test_a_failing_worker_gets_all_jobs_once_the_healthy_one_has_left(autojump_clock):
     bad = broken()
     async with virtual_node() as node, working(node, bad, backoff=60):
@@ -316,6 +331,21 @@ async def test_batches_shrink_from_split_after_failures_on(options, sizes, autoj
     async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=8, backoff=0.5) as jobs:
         await node.publish([None] * 100)
         assert await sizes_of_attempts(node, jobs, fail_all, 8, **options) == sizes
+
+
+@pytest.mark.parametrize(("delay", "sizes"), [(None, [100, 100, 25, 1]), (0.5, [100] * 4)])
+async def test_the_sizes_of_batches_and_their_exemption_outlast_elections(delay, sizes, autojump_clock):
+    async def fail_and_elect(batch):
+        for job in batch:
+            job.fail(delay=delay)
+        await jobs.flush()
+        if batch[0].seq == 1:
+            node.elect()
+            await trio.sleep(2)
+
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=4, backoff=0.5) as jobs:
+        await node.publish([None] * 100)
+        assert await sizes_of_attempts(node, jobs, fail_and_elect, 4, split_after=2) == sizes
 
 
 async def test_a_delayed_batch_stays_whole_until_it_fails_without_a_delay(autojump_clock):

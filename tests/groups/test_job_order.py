@@ -33,6 +33,95 @@ async def test_a_sole_worker_gets_each_job_once_and_in_order(round_trip_s, slots
         assert node.received == 600
 
 
+async def set_paused(node, paused):
+    await node.client.ask("group_pause", group=GROUP, paused=paused)
+
+
+def slow_after(quick_jobs):
+    """A worker prefetches up to its credit during the ``quick_jobs``. All later ones take a second."""
+    return lambda job: int(job.seq > quick_jobs)
+
+
+@NEAR_AND_DISTANT
+@pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
+async def test_a_pause_takes_back_all_that_a_sole_worker_has_prefetched(round_trip_s, mode, autojump_clock):
+    async with virtual_node(round_trip_s) as node:
+        await node.publish([b"key"] * 1_000)
+        async with node.working(slow_after(900), mode=mode):
+            await node.wait_started(901)
+            assert node.received > 910
+            await set_paused(node, True)
+            await trio.sleep(10)
+            assert len(node.started) == 901
+            assert (await node.client.ask("group_info", group=GROUP))["held"] == 0
+            await set_paused(node, False)
+            await node.wait_started(1_000)
+    assert [(job.seq, job.deliveries) for job in node.started] == [(seq, 1) for seq in range(1, 1_001)]
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared"])
+async def test_a_new_leader_takes_back_the_jobs_of_a_paused_group(mode, autojump_clock):
+    async with virtual_node() as node:
+        await node.publish([b"key"] * 1_000)
+        async with node.working(slow_after(900), mode=mode):
+            await node.wait_started(901)
+            await set_paused(node, True)
+            node.elect()
+            await trio.sleep(10)
+            assert len(node.started) == 901
+            await set_paused(node, False)
+            await node.wait_started(1_000)
+    assert seqs_of(node.started) == list(range(1, 1_001))
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared"])
+async def test_later_jobs_do_not_overtake_those_that_a_short_pause_takes_back(mode, autojump_clock):
+    async with virtual_node(0.3) as node, node.client.work(GROUP, TOPIC, mode=mode) as jobs:
+        await node.publish([b"key"] * 20)
+        [first] = await jobs.next_batch(1)
+        async with trio.open_nursery() as operators:  # both calls take effect before the worker hears of the first
+            operators.start_soon(set_paused, node, True)
+            await trio.sleep(0.15)
+            operators.start_soon(set_paused, node, False)
+            operators.start_soon(node.publish, [b"key"])
+        first.ack()
+        started = []
+        while len(started) < 20:
+            with await anext(jobs) as job:
+                started.append(job.seq)
+    assert started == list(range(2, 22))
+
+
+@pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
+async def test_a_sole_worker_starts_no_prefetched_job_of_a_removed_topic(mode, autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, [TOPIC, "ads.>"], mode=mode) as jobs:
+        await node.client.publish_batch([(topic, b"", b"key") for topic in [TOPIC, "ads.eu"] * 10])
+        [first] = await jobs.next_batch(1)
+        await trio.sleep(1)
+        assert node.received == 20
+        await node.client.set_group(GROUP, filter=TOPIC)
+        await trio.sleep(0.5)
+        first.ack()
+        await node.publish([b"key"])
+        started = []
+        while 21 not in started:
+            with await anext(jobs) as job:
+                started.append(job.seq)
+        await jobs.flush()
+        await trio.sleep(5)
+        group = await node.client.ask("group_info", group=GROUP)
+    assert started == list(range(3, 22, 2))
+    assert (group["behind"], group["held"], group["missed"]) == (0, 0, 0)
+
+
+async def test_a_new_worker_prefetches_no_slow_job(autojump_clock):
+    async with virtual_node() as node:
+        await node.publish([None] * 60)
+        async with node.working(lambda _: 1, slots=[2]):
+            await node.wait_started(6)
+            assert node.received == 6
+
+
 @pytest.mark.parametrize("mode", ["shared", "key_shared"])
 @pytest.mark.parametrize(("nth", "seconds"), [(50, 0.1), (100, 0.5)])
 async def test_four_workers_download_few_jobs_twice(mode, nth, seconds, autojump_clock):

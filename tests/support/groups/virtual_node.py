@@ -62,7 +62,7 @@ class _Link(ByteStream):
 
 
 class VirtualNode:
-    def __init__(self, sessions, round_trip_s):
+    def __init__(self, service, sessions, round_trip_s):
         self.client = None
         self.published = 0
         self.received = 0
@@ -70,6 +70,7 @@ class VirtualNode:
         self.started = []
         """The jobs, in the order in which they started."""
         self.started_at = {}
+        self._service = service
         self._sessions = sessions
         self._round_trip_s = round_trip_s
         self._job_started = trio.lowlevel.ParkingLot()
@@ -83,6 +84,11 @@ class VirtualNode:
         for first in range(0, len(keys), 50):
             await self.client.publish_batch([(TOPIC, payload, key) for key in keys[first : first + 50]])
         self.published += len(keys)
+
+    def elect(self):
+        """Begins a new term, in which the node knows only what was committed."""
+        self._service.led.lasts = False
+        self._service.led = MemoryLease()
 
     async def wait_started(self, count):
         while len(self.started_at) < count:
@@ -127,7 +133,7 @@ async def virtual_node(round_trip_s=0.001, *, time_limit_s=1_000):
 
     async with open_sessions(service) as sessions:
         sessions.nursery.start_soon(sessions.context.coordinator.run)
-        node = VirtualNode(sessions, round_trip_s)
+        node = VirtualNode(service, sessions, round_trip_s)
         with (
             patch.object(connection, "_open_stream", node.open_stream),
             patch.object(InflightJobs, "delivered", counted),
