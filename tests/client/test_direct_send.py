@@ -56,6 +56,19 @@ def test_messages_of_one_moment_still_share_a_batch(cluster: Loopback, backend: 
     go(backend, main)
 
 
+def test_a_batch_that_follows_a_lone_batch_is_sent_within_its_call(
+    cluster: Loopback, backend: str, spy: SocketSpy
+) -> None:
+    async def main() -> None:
+        async with connect(cluster) as client:
+            for _ in range(3):
+                await client.publish_batch([("orders", b"1"), ("mails", b"2")])
+                await all_idle()
+        assert len(spy.sizes) == 2
+
+    go(backend, main)
+
+
 @pytest.mark.parametrize("is_awaited", [False, True])
 def test_what_waited_for_an_answer_leaves_with_it_unless_a_task_may_add_more(
     cluster: Loopback, backend: str, spy: SocketSpy, monkeypatch: pytest.MonkeyPatch, is_awaited: bool
@@ -64,7 +77,8 @@ def test_what_waited_for_an_answer_leaves_with_it_unless_a_task_may_add_more(
 
     async def main() -> None:
         async with connect(cluster) as client, client.publisher() as publisher:
-            await publisher.send_many("t", [b"1", b"2"])
+            await publisher.send("t", b"1")
+            await publisher.send("t", b"2")
             await publisher.flush()
             cluster.log.held = True
             first = await publisher.send("t", b"3")

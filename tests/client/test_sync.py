@@ -21,7 +21,7 @@ from support.ports import dead_address
 
 import lanyinglog
 import lanyinglog.sync
-from lanyinglog.client import blocking, portal
+from lanyinglog.client import blocking, portal, runners
 from lanyinglog.client import client as twin
 from lanyinglog.client.consumer import subscription
 from lanyinglog.client.producer import accumulator, pipeline, publisher
@@ -411,9 +411,26 @@ def test_a_call_that_comes_over_when_the_loop_begins_none_any_more_is_told_so(ba
     loop = portal.LoopThread(backend)
     loop.close()
     late = portal._Call(trio.sleep, (0,))
-    loop._submit(partial(loop._begin, late))
+    loop._runners.submit(partial(loop._begin, late))
     error, _ = late.outcome.get_nowait()
     assert isinstance(error, NotSent)
+
+
+def test_a_batch_crosses_to_the_loop_once_and_starts_no_task(
+    client: lanyinglog.sync.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    crossings, tasks = [], []
+    schedule, run = portal.LoopThread._schedule, runners.Runners._run
+    monkeypatch.setattr(portal.LoopThread, "_schedule", lambda *call: crossings.append(1) or schedule(*call))
+    monkeypatch.setattr(runners.Runners, "_run", lambda self: tasks.append(1) or run(self))
+    for _ in range(20):
+        with client.batch() as batch:
+            batch.add("orders", "tea")
+    with pytest.raises(KeyError), client.batch() as abandoned:
+        abandoned.add("orders", "coffee")
+        raise KeyError
+    assert (batch.acks[0].seq, len(crossings)) == (20, 20)
+    assert len(tasks) == 2, "one runs the calls, and one stays free"
 
 
 def test_no_call_waits_for_another_to_wake_a_loop_that_has_ended(backend: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,7 +23,7 @@ import anyio
 import anyio.lowlevel
 
 from lanyinglog.client import conditions
-from lanyinglog.client.eventloop import FOREIGN, LoopOwner, clock
+from lanyinglog.client.eventloop import FOREIGN, LoopOwner, clock, events
 from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import SEND_BYTES, NodeConnection
 from lanyinglog.client.network.discovery import Servers
@@ -100,7 +100,8 @@ class Sender(Pipeline):
         self._now = clock()
         self.owner = LoopOwner()
         """The only event loop and process that may use this sender. Use elsewhere would duplicate batch numbers."""
-        self._work = anyio.Event()
+        self._new_event = events()
+        self._work = self._new_event()
         self._recovered = anyio.Event()
         self._progress: _Progress = sibling._progress if sibling else _Progress()
         self._flights: dict[int, InflightBatch[Batch]] = {}  # by request id
@@ -115,7 +116,7 @@ class Sender(Pipeline):
         self._sleeping = False  # the task waits to be woken
         self._sleeps_until = math.inf  # when the task wakes by itself
         self._conn: NodeConnection | None = None  # the connection to the leader
-        self._is_single = False  # the last batch was one message, and no other came before its answer
+        self._is_single = False  # the last batch was one call, and no other came before its answer
         self._was_awaited = True  # a task has waited for the last answer, and may be about to publish again
         # shielded, so that a cancelled task can still publish during cleanup
         self._running = anyio.CancelScope(shield=True)
@@ -346,7 +347,7 @@ class Sender(Pipeline):
                 finally:
                     self._sleeps_until = math.inf
         self._sleeping = False
-        self._work = anyio.Event()
+        self._work = self._new_event()
 
     # ------------------------------------------------------------------------------------------------- connection
     async def _send(self, conn: NodeConnection) -> None:
@@ -438,9 +439,9 @@ class Sender(Pipeline):
             ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate, self.log)
             self._servers.seen.note(conn.welcome.lineage, message.first_seq + message.count - 1)
             self._sequencer.acked(flight, ack)
-            # After a lone message, the next is sent within its call (`send`). And a task that has awaited this reply
+            # After a lone call, the next is sent within its call (`send`). And a task that has awaited this reply
             # may queue its next message before the next batch is made.
-            self._is_single = flight.count == 1 and self._accumulator.messages == 0
+            self._is_single = not flight.is_joint and flight.batch.is_one_call and self._accumulator.messages == 0
             self._was_awaited = self._is_single or flight.batch.is_awaited
             if flight.is_joint:
                 self._plan_next_joint(len(flight.batches), conn.heard_at)

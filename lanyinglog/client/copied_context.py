@@ -1,6 +1,6 @@
 """Runs a coroutine with its own context variables, in the calling task.
 
-A task for each job would have its own too, but some libraries keep a connection for each task.
+A new task would have its own too, but it costs more, and some libraries keep a connection for each task.
 """
 
 from __future__ import annotations
