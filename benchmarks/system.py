@@ -19,6 +19,7 @@ from benchmarks.job_load import JobLoad
 from benchmarks.processes import BenchmarkError, ProcessGroup
 from benchmarks.raw_clients import TableClient, TopicClient
 from benchmarks.schedule import Schedule
+from benchmarks.shop import Shop
 
 NODES = 3
 TOPIC = "bench"
@@ -27,7 +28,7 @@ KEYED_FILTER = f"{TOPIC}.*"
 SCENARIOS = (
     "throughput", "realistic", "http", "latency", "tail", "replay", "producers", "fan-out", "cpu", "catch-up",
     "failover", "growth", "drain", "jobs", "idle", "browsers", "topics", "inbox", "personal", "table", "order",
-    "rented-latency", "rented-realistic", "rented-order",
+    "invoice", "rented-latency", "rented-realistic", "rented-order",
 )  # fmt: skip
 """Names of all scenarios."""
 
@@ -212,6 +213,14 @@ class Cluster:
     def order(self, buyers: int, products: int, seconds: int) -> float:
         """Orders a second. Each is one commit of a lower stock, an order and a notification."""
         raise self._unsupported("order")
+
+    def order_blocking(self, processes: int, seconds: float) -> float:
+        """Like `order`, from Python processes that each have a product, and a blocking client."""
+        raise self._unsupported("order")
+
+    def new_shop(self) -> Shop:
+        """A shop without orders. The one before it must no longer be used."""
+        raise self._unsupported("invoice")
 
     def start_planning(self) -> Callable[[], int]:
         """Starts a pusher. Returns a function that says how many notifications it has planned."""

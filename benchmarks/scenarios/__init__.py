@@ -1,7 +1,7 @@
 """All scenarios by name. Each has a file of its own.
 
-Clients pick a node at random, and the leader is faster than a follower. So `latency` and `tail` connect ten times in
-each round.
+Clients pick a node at random, and the leader is faster than a follower. So `latency`, `tail` and `invoice` at low load
+connect ten times in each round.
 
 `topics`, `inbox`, `personal` and `table` take minutes to load, so their method differs from that of `harness`:
 
@@ -26,6 +26,7 @@ from benchmarks.scenarios import (
     http,
     idle,
     inbox,
+    invoice,
     jobs,
     latency,
     order,
@@ -64,6 +65,7 @@ ALL: dict[str, Scenario] = {
         personal,
         table,
         order,
+        invoice,
     )
 }
 ALL |= {scenario.name: scenario for scenario in rented.SCENARIOS}

@@ -29,6 +29,7 @@ from benchmarks.raw_clients import TableClient, TopicClient
 from benchmarks.rented_machines import RentedGroup
 from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
+from benchmarks.shop import Shop
 from benchmarks.system import (
     KEYED_FILTER,
     NODES,
@@ -47,7 +48,7 @@ from benchmarks.system import (
 )
 from benchmarks.systems import lanyinglog_raw
 from benchmarks.systems.lanyinglog_raw import CREDIT, HELLO
-from benchmarks.systems.lanyinglog_shop import sell
+from benchmarks.systems.lanyinglog_shop import LanyingShop, sell, sell_blocking
 from benchmarks.systems.lanyinglog_worker import JOBS_PER_DOT
 from benchmarks.systems.load_generator import closed, running_load
 from benchmarks.systems.websocket_clients import WebSocketTarget, measure_push
@@ -286,6 +287,12 @@ class LanyingCluster(Cluster):
     def order(self, buyers: int, products: int, seconds: int) -> float:
         return trio.run(sell, self._connect(ANSWER_S_MAX), buyers, products, seconds)
 
+    def order_blocking(self, processes: int, seconds: float) -> float:
+        return sell_blocking(self.servers, processes, seconds)
+
+    def new_shop(self) -> Shop:
+        return LanyingShop(self.servers)
+
     def start_planning(self) -> Callable[[], int]:
         def has_planner() -> bool:
             with contextlib.suppress(product.UnknownGroup):
@@ -499,7 +506,7 @@ class Lanyinglog(System):
     """Three synced replicas."""
 
     name = "lanyinglog"
-    client = "its Python client under trio"
+    client = "its Python client under trio; under asyncio in jobs and invoice"
     durability = "fdatasync on a majority of 3 before the acknowledgement"
     scenarios = frozenset(SCENARIOS)
 

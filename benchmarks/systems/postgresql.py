@@ -1,4 +1,7 @@
-"""PostgreSQL with two standbys, of which one must have synced a commit, as in Raft. Its client is pgbench."""
+"""PostgreSQL with two standbys, of which one must have synced a commit, as in Raft.
+
+Its client is pgbench, and psycopg for blocking processes.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,12 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, process_group
 from benchmarks.rented_machines import RentedGroup
+from benchmarks.shop import order_from_processes
 from benchmarks.system import NODES, STOCK, THANKS, Cluster, System
 
 _USER = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
@@ -19,7 +23,9 @@ _TABLES = """
 CREATE TABLE stock (product int PRIMARY KEY, items int CHECK (items >= 0));
 CREATE TABLE orders (id bigserial PRIMARY KEY, buyer int, body text);
 CREATE TABLE notifications (id bigserial PRIMARY KEY, buyer int, body text);
+CREATE TABLE invoices (number bigint PRIMARY KEY);
 """
+SELL = "UPDATE stock SET items = items - 1 WHERE product = %s"
 _ORDER = f"""\\set product :client_id % :products
 BEGIN;
 UPDATE stock SET items = items - 1 WHERE product = :product;
@@ -44,11 +50,12 @@ class PostgresCluster(Cluster):
         super().__init__(group)
         self._ports = [group.reserve_port() for _ in range(NODES)]
         self._primary = _address(self._ports[0])
+        self.url = f"postgresql://postgres@127.0.0.1:{self._ports[0]}/postgres"
 
     def start_all(self) -> None:
         if _USER is not None:
             shutil.chown(self.group.directory, _USER)
-        self._run("initdb", "n0", "--username=postgres", "--auth=trust", "--no-sync", "--no-locale")
+        self._run("initdb", "n0", "--username=postgres", "--auth=trust", "--no-sync", "--no-locale", "-EUTF8")
         self._start(0)
         self.group.wait(lambda: self._standbys() == 0, what="the primary")
         source = _address(self.group.port_for_peers(self._ports[0]))  # a standby streams from its backup's source
@@ -56,7 +63,20 @@ class PostgresCluster(Cluster):
             self._run("pg_basebackup", *source, f"--pgdata=n{number}", "--write-recovery-conf", "-cfast")
             self._start(number)
         self.group.wait(lambda: self._standbys() == NODES - 1, what="the standbys")
-        self._sql(_TABLES)
+        self.create_tables()
+
+    def create_tables(self) -> None:
+        """Creates the shop's tables."""
+        self.sql(_TABLES)
+
+    def restock(self, products: int) -> None:
+        """Removes all orders, and fills the stock of ``products``."""
+        self.sql("TRUNCATE stock, orders, notifications")
+        self.sql(f"INSERT INTO stock SELECT generate_series(0, {products - 1}), {STOCK}")
+
+    def items_sold(self) -> int:
+        """The items that have left the stock since `restock`."""
+        return int(self.sql(f"SELECT sum({STOCK} - items) FROM stock"))
 
     def _start(self, number: int) -> None:
         listen = ("-h", "127.0.0.1", "-p", str(self._ports[number]), "-k", "")
@@ -65,21 +85,41 @@ class PostgresCluster(Cluster):
 
     def _standbys(self) -> int | None:
         with contextlib.suppress(BenchmarkError):
-            return int(self._sql("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"))
+            return int(self.sql("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"))
         return None
 
     def order(self, buyers: int, products: int, seconds: int) -> float:
-        self._sql("TRUNCATE stock, orders, notifications")
-        self._sql(f"INSERT INTO stock SELECT generate_series(0, {products - 1}), {STOCK}")
+        self.restock(products)
         load = (f"--client={buyers}", f"--time={seconds}", f"--define=products={products}", "--protocol=prepared")
         report = self._run("pgbench", *self._primary, *load, "--no-vacuum", "--file=-", "postgres", text=_ORDER)
         found = re.search(r"actually processed: (\d+).*\ntps = ([\d.]+)", report, re.DOTALL)
-        gone = self._sql(f"SELECT sum({STOCK} - items) FROM stock")
-        if found is None or found[1] != gone:
+        gone = self.items_sold()
+        if found is None or int(found[1]) != gone:
             raise BenchmarkError(f"{gone} items have left the stock, and pgbench says: {report}")
         return float(found[2])
 
-    def _sql(self, statements: str) -> str:
+    def order_blocking(self, processes: int, seconds: float) -> float:
+        import psycopg
+
+        @contextlib.contextmanager
+        def connect(buyer: int) -> Iterator[Callable[[], None]]:
+            def order() -> None:
+                connection.execute(SELL, [buyer])
+                connection.execute("INSERT INTO orders (buyer, body) VALUES (%s, %s)", [buyer, "tea"])
+                connection.execute("INSERT INTO notifications (buyer, body) VALUES (%s, %s)", [buyer, THANKS])
+                connection.commit()
+
+            with psycopg.connect(self.url) as connection:
+                yield order
+
+        self.restock(processes)
+        sold, rate = order_from_processes(connect, processes, seconds)
+        if (gone := self.items_sold()) != sold:
+            raise BenchmarkError(f"{sold} orders have taken {gone} items from the stock")
+        return rate
+
+    def sql(self, statements: str) -> str:
+        """Runs ``statements`` on the primary, and returns the rows as lines."""
         return self._run("psql", *self._primary, "-XAtqc", statements)
 
     def _run(self, program: str, *arguments: str, text: str = "") -> str:
@@ -105,7 +145,7 @@ class Postgres(System):
     """A primary and two standbys."""
 
     name = "postgresql"
-    client = "pgbench, with prepared statements"
+    client = "pgbench, with prepared statements; psycopg in blocking processes"
     durability = "fdatasync on the primary and on one of 2 standbys before the acknowledgement"
     scenarios = frozenset({"order", "rented-order"})
 
