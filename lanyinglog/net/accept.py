@@ -8,6 +8,7 @@ import logging
 import os
 import socket
 import struct
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -151,13 +152,20 @@ class HandshakeLimiter:
     """Limits unauthenticated connections to ``most`` at a time, each for ``within_s``.
 
     At the limit, a new connection evicts the oldest from the address that has the most. A legitimate peer authenticates
-    within moments, so a flood of silent connections can't lock it out.
+    within moments, so a flood of silent connections can't lock it out. ``files_max`` returns how many file descriptors
+    the connections may hold at present, which is at least one. It lowers the limit while it is below ``most``.
     """
 
-    def __init__(self, *, most: int, within_s: float) -> None:
+    def __init__(self, *, most: int, within_s: float, files_max: Callable[[], int] = lambda: sys.maxsize) -> None:
         self._most = most
         self._within_s = within_s
+        self._files_max = files_max
         self._scopes: ByAddress[trio.CancelScope] = ByAddress()
+
+    @property
+    def slots(self) -> int:
+        """The limit at present."""
+        return min(self._most, self._files_max())
 
     def is_crowded(self) -> bool:
         """Handshakes take turns, so the more are under way, the later each ends."""
@@ -168,7 +176,7 @@ class HandshakeLimiter:
 
         Otherwise a crowd on slow links would evict each other, and nobody would get in.
         """
-        if 4 * len(self._scopes) < 3 * self._most:  # the rest is for connections whose tasks have yet to start
+        if 4 * len(self._scopes) < 3 * self.slots:  # the rest is for connections whose tasks have yet to start
             return False
         oldest = next(iter(self._scopes.of(self._scopes.busiest())))
         return trio.current_time() < oldest.deadline - self._within_s + HANDSHAKE_GRACE_S
@@ -177,7 +185,7 @@ class HandshakeLimiter:
     def slot(self, address: str = "") -> Iterator[None]:
         """Wraps one peer's handshake. Raises `trio.TooSlowError` on timeout or eviction."""
         network, scopes = network_of(address), self._scopes
-        if len(scopes) >= self._most:
+        while len(scopes) >= self.slots:
             busiest = scopes.busiest(network)
             oldest = next(iter(scopes.of(busiest)))
             scopes.discard(busiest, oldest)

@@ -14,6 +14,7 @@ Refusals do not prolong that, so it ends with its cause.
 from __future__ import annotations
 
 import math
+import sys
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -51,7 +52,8 @@ class AdmissionQueue:
     """The queue of one port, whose work runs in tasks called ``name``. The caller runs `run`.
 
     Beyond ``waiting_max``, the address with the most loses its oldest. A round starts only one while ``is_behind``
-    says that admitted work is waiting somewhere else, and no round begins while that ``is_full``.
+    says that admitted work is waiting somewhere else, and no round begins while that ``is_full``. ``files_max``
+    returns how many file descriptors the queue may hold at present, and lowers ``waiting_max`` to that.
     """
 
     def __init__(
@@ -62,12 +64,14 @@ class AdmissionQueue:
         wait_s_max: float = WAIT_S_MAX,
         is_behind: Callable[[], bool] = lambda: False,
         is_full: Callable[[], bool] = lambda: False,
+        files_max: Callable[[], int] = lambda: sys.maxsize,
         on_refused: Callable[[], None] = lambda: None,
     ) -> None:
         self.name = name
         self.starts_max = STARTS_PER_ROUND
         self._round_size, self._round_began = STARTS_PER_ROUND, -math.inf
         self._waiting_max, self._wait_s_max = waiting_max, wait_s_max
+        self._files_max = files_max
         self._is_behind, self._is_full, self._on_refused = is_behind, is_full, on_refused
         self._waiting: ByAddress[_Arrival] = ByAddress()
         self._rotation: OrderedDict[str, None] = OrderedDict()  # the addresses that wait, in serving order
@@ -94,7 +98,7 @@ class AdmissionQueue:
             return
         self._waiting.add(source, _Arrival(socket, decide, trio.current_time()))
         self._rotation.setdefault(source)
-        if len(self._waiting) > self._waiting_max:
+        while len(self._waiting) > min(self._waiting_max, self._files_max()):
             self._refuse_oldest(self._waiting.busiest())
 
     async def wait(self, source: str, socket: Socket) -> bool:

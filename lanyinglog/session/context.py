@@ -31,6 +31,7 @@ from lanyinglog.log.service import LogService
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.log.tables.admin import TableAdmin
 from lanyinglog.mqtt.refusals.recent import RecentRefusals
+from lanyinglog.net.accept import HandshakeLimiter
 from lanyinglog.net.admission import WAIT_S_MAX, WAITING_MAX, AdmissionQueue
 from lanyinglog.net.drain import Drain
 from lanyinglog.session.authorize import visible_topics
@@ -39,6 +40,7 @@ from lanyinglog.session.edges.peers import PeerServices
 from lanyinglog.session.edges.registry import EdgeRegistry
 from lanyinglog.session.groups.push_traits import push_traits
 from lanyinglog.session.groups.waiting_fetches import WaitingFetches
+from lanyinglog.session.handshakes import WAITING_PER_SLOT
 from lanyinglog.session.hub import Hub
 from lanyinglog.session.log_leases import LogLeases
 from lanyinglog.session.poller import Poller
@@ -114,17 +116,23 @@ class ServerContext(ABC):
         name: str,
         wait_s_max: float = WAIT_S_MAX,
         is_behind: Callable[[], bool] = lambda: False,
-        is_full: Callable[[], bool] = lambda: False,
+        handshakes: HandshakeLimiter | None = None,
     ) -> AdmissionQueue:
-        """A queue for a port. It has room for all clients of a lost node, which come at once."""
-        return AdmissionQueue(
+        """A queue for a port. It has room for all clients of a lost node, which come at once.
+
+        At a port with TLS, connections wait for a slot of ``handshakes``, which also limit the queue's descriptors.
+        """
+        make_queue = partial(
+            AdmissionQueue,
             name,
             waiting_max=max(WAITING_MAX, self.limits.connections_max),
             wait_s_max=wait_s_max,
             is_behind=lambda: is_behind() or (self.poller is not None and self.poller.has_new_unread),
-            is_full=is_full,
             on_refused=partial(self.authenticator.rejections.note, Overloaded()),
         )
+        if handshakes is None:
+            return make_queue()
+        return make_queue(is_full=handshakes.is_full, files_max=lambda: WAITING_PER_SLOT * handshakes.slots)
 
     async def run_log(self) -> None:
         """Runs the tasks that belong to the log, and not to the process, until cancelled."""

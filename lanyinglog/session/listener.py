@@ -11,20 +11,19 @@ import trio
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.limits import TOKEN_LEEWAY_S, Limits
 from lanyinglog.log.service import LogService
-from lanyinglog.net.accept import HandshakeLimiter, serve_connections
+from lanyinglog.net.accept import serve_connections
 from lanyinglog.net.by_address import network_of
 from lanyinglog.net.inline_poll import Attend, attend_alone
 from lanyinglog.net.sockets import address_of, why_broken
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.net.tls.stream import encrypted
 from lanyinglog.session.context import ServerContext, StoredContext
+from lanyinglog.session.handshakes import handshake_limiter
 from lanyinglog.session.leader_seq import LeaderSeq
 from lanyinglog.session.poller import Poller
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
 from lanyinglog.session.requests import serve_session
 
-HANDSHAKES_MAX = 256
-"""Concurrent TLS handshakes (see `net.accept.HandshakeLimiter`). They do not count as clients."""
 _KEEPALIVE = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 15, "TCP_KEEPCNT": 4, "TCP_USER_TIMEOUT": 120_000}
 """In seconds, the last in milliseconds. A client that does not respond for 60 + 4 x 15 = 120 s counts as gone."""
 
@@ -90,9 +89,8 @@ async def serve_context(
         nursery.start_soon(context.run_log)
         main, presence = context.authenticator.memberships.reader, context.registry.live_presence
         nursery.start_soon(presence.run, main, secret, tls, context.node, context.has_slow_link)
-        queue = context.admission_queue(
-            "new clients", is_behind=server.handshakes.is_crowded, is_full=server.handshakes.is_full
-        )
+        handshakes = None if tls is None else server.handshakes
+        queue = context.admission_queue("new clients", is_behind=server.handshakes.is_crowded, handshakes=handshakes)
         nursery.start_soon(serve_connections, listeners, server.serve, queue)
         task_status.started(context)
 
@@ -103,7 +101,7 @@ class _Server:
     def __init__(self, context: ServerContext, tls: Tls | None) -> None:
         self._context = context
         self._tls = tls
-        self.handshakes = HandshakeLimiter(most=HANDSHAKES_MAX, within_s=context.limits.handshake_s_max)
+        self.handshakes = handshake_limiter(context.limits, context.registry)
 
     async def serve(self, stream: trio.SocketStream) -> None:
         keep_alive(stream)

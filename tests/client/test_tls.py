@@ -165,7 +165,7 @@ def test_a_silent_peer_without_a_certificate_takes_no_clients_place(
 ) -> None:
     """There are more silent peers than either limit allows."""
     monkeypatch.setattr("client.loopback.LIMITS", replace(LIMITS, connections_max=8))
-    monkeypatch.setattr("lanyinglog.session.listener.HANDSHAKES_MAX", 4)
+    monkeypatch.setattr("lanyinglog.session.handshakes.WAITING_MAX", 4)
     authority = Authority(tmp_path)
     context = client_context(authority.issue("client"))
 

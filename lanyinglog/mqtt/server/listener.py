@@ -13,13 +13,14 @@ import trio
 
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
 from lanyinglog.mqtt.refusals.recent import RefusedClient
-from lanyinglog.net.accept import HandshakeLimiter, serve_connections
+from lanyinglog.net.accept import serve_connections
 from lanyinglog.net.by_address import network_of
 from lanyinglog.net.sockets import address_of, why_broken
 from lanyinglog.net.tls.context import PublicTls, Tls
 from lanyinglog.net.tls.stream import encrypted
 from lanyinglog.session.context import ServerContext, StoredContext
-from lanyinglog.session.listener import HANDSHAKES_MAX, keep_alive
+from lanyinglog.session.handshakes import handshake_limiter
+from lanyinglog.session.listener import keep_alive
 from lanyinglog.session.registry import ClientInfo
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class MqttListener:
         self.server: MqttServer | None = None
         self.public_tls: PublicTls | None = None
         self._nursery, self._tls, self._is_open = nursery, tls, is_open
-        self._handshakes = HandshakeLimiter(most=HANDSHAKES_MAX, within_s=context.limits.handshake_s_max)
+        self._handshakes = handshake_limiter(context.limits, context.registry)
         self._unaltered = unaltered
         self._is_stopping = False
         context.serve_mqtt = self._serve_websocket
@@ -55,7 +56,7 @@ class MqttListener:
             queue = self.context.admission_queue(
                 "new MQTT clients",
                 is_behind=self._handshakes.is_crowded,
-                is_full=lambda: bool(tls) and self._handshakes.is_full(),
+                handshakes=None if tls is None else self._handshakes,
             )
             self._nursery.start_soon(serve_connections, listeners, partial(self._serve_socket, tls), queue)
 
