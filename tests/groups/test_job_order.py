@@ -107,6 +107,7 @@ async def test_a_sole_worker_starts_no_prefetched_job_of_a_removed_topic(mode, a
         while 21 not in started:
             with await anext(jobs) as job:
                 started.append(job.seq)
+            assert job.deliveries == 1
         await jobs.flush()
         await trio.sleep(5)
         group = await node.client.ask("group_info", group=GROUP)

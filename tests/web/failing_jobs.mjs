@@ -75,7 +75,7 @@ if (mode === "shared") {
 // An operator's changes reach the jobs that a worker has prefetched.
 const [kept, removed] = [`${group}-kept`, `${group}-removed`]
 for (const [number, topic] of [kept, removed, kept, removed, kept].entries())
-  await client.publish(topic, "", { key: `${number % 4}` })
+  await client.publish(topic, "", { key: "abbca"[number] })
 const behindRunning = Number(mode === "key_shared") // once given back, the last job waits for the first to end
 const sole = client.work(kept, [kept, removed], { mode })
 async function untilHeld(count) {
@@ -89,11 +89,11 @@ await untilHeld(1)
 await client.ask("group_pause", { group: kept, paused: false })
 await untilHeld(5 - behindRunning)
 await client.setGroup(kept, { filter: kept })
-await untilHeld(3 - behindRunning)
+await untilHeld(3)
 running.ack()
 for (let left = 2; left; left--) {
   const { value: next } = await sole.next()
-  assert.equal(next.topic, kept)
+  assert.deepEqual([next.topic, next.deliveries], [kept, 1])
   next.ack()
 }
 await sole.leave()

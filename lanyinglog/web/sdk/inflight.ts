@@ -212,6 +212,7 @@ export class InflightJobs {
     const jobs = [...this._ready.values()].filter((job) => job.originalSeq === job.seq)
     const others = jobs.filter((job) => uncovered([job.topic], filters).length)
     this._releaseNamed(others.map(({ seq }) => [seq, seq + 1]))
+    if (others.length) this._withdraw()
   }
 
   private _sampleClock(clockMs: number, askedAt: number, now: number): void {
@@ -441,9 +442,13 @@ export class InflightJobs {
     if (messages) this._release([...(this._lanes.get(null) ?? [])].slice(-messages))
   }
 
-  /** Notes that prefetched jobs were released. The leader would count those that are reserved as delivered. */
+  /**
+   * Notes that prefetched jobs were released. The leader would count those that are reserved as delivered. After a
+   * join, it counts all as reserved. But failures must be resent before the first `begin` frame replaces that.
+   */
   private _withdraw(): void {
-    if (this._reserved.size || this._wanted) this._mustReportFirst = true
+    const isAllReserved = this._mustReport && !this._failed.length
+    if (this._reserved.size || this._wanted || isAllReserved) this._mustReportFirst = true
     this._wanted = null // it may be among them, and its caller asks again after the next `begin` frame
   }
 
