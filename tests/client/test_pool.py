@@ -1,5 +1,7 @@
 """Concurrent calls share connections, and one that waits holds up no other. Virtual time."""
 
+import os
+from collections import defaultdict
 from functools import partial
 
 import pytest
@@ -74,6 +76,38 @@ async def test_calls_that_wait_at_the_leader_hold_up_no_other(call, nodes, autoj
             waiting.cancel_scope.cancel()
         await trio.sleep(0.1)
         assert len(nodes.open_streams) <= 1, "closing is what ends the leader's work"
+
+
+LARGE_CALLS = {
+    "publish_once": lambda client: client.publish_once("import", [("t", os.urandom(100_000))]),
+    "publish_later": lambda client: client.publish_later("t", os.urandom(100_000), delay=1),
+}
+
+
+@pytest.mark.parametrize("small_call", CALLS.values(), ids=CALLS)
+@pytest.mark.parametrize("large_call", LARGE_CALLS.values(), ids=LARGE_CALLS)
+async def test_no_large_call_of_its_client_overtakes_a_small_one(large_call, small_call, nodes, autojump_clock):
+    answer_operations(nodes)
+    answer_at_once = nodes.answer
+    uplinks = defaultdict(trio.StrictFIFOLock)
+    stored = []
+
+    async def answer_after_upload(stream, request):
+        async with uplinks[stream]:
+            await trio.sleep(len(getattr(request, "batch", b"")) / 200_000)
+        return await answer_at_once(stream, request)
+
+    async def import_part():
+        await large_call(client)
+        stored.append(1)
+
+    nodes.answer = answer_after_upload
+    async with lanyinglog.connect(nodes.addresses) as client, trio.open_nursery() as imports:
+        for _ in range(3):
+            imports.start_soon(import_part)
+        await trio.sleep(0.1)
+        await small_call(client)
+        assert not stored
 
 
 @pytest.mark.parametrize("cancelled_at", [0.0005, 0.001, 0.0015, 0.002, 0.003])

@@ -1,5 +1,6 @@
 // Runs the case that is named first, with one client, and prints its result.
 import assert from "node:assert/strict"
+import { randomBytes } from "node:crypto"
 
 const [module, name, servers, argument] = process.argv.slice(2)
 const { connect, notification } = await import(module)
@@ -37,6 +38,16 @@ const cases = {
     await client.subscribe("stays").ready()
     await client.publish("t", "x")
     for (const _ of range(150)) await take(client.subscribe("t"), 1)
+  },
+  /** The link is so slow that no large batch ends. */
+  large: async () => {
+    await client.publishOnce("first", [["orders", "tea"]])
+    let ended = 0
+    const part = () => randomBytes(900_000)
+    for (const _ of range(4)) client.publishOnce("import", [["import", part()]]).then(() => ended++, () => {}) // prettier-ignore
+    await client.publishOnce("second", [["orders", "tea"]]) // by now the large ones have been hashed and sent
+    await client.publishOnce("third", [["orders", "tea"]])
+    return ended
   },
   content: async () => {
     const own = { headers: { "Content-Type": "text/csv" } }

@@ -44,6 +44,12 @@ def test_a_subscription_that_stalls_fails_or_ends_leaves_the_connection_to_the_o
         assert cluster.proxies[0].connections < 10
 
 
+def test_a_small_batch_does_not_wait_behind_large_ones() -> None:
+    with loopback() as cluster:
+        cluster.proxies[0].bytes_per_s = 20_000
+        assert result_of("large", cluster.servers) == 0
+
+
 def test_text_and_objects_are_stored_as_python_stores_them() -> None:
     given: list[Any] = [{"id": "é"}, [1], "text", b"\1"]
     stored = [*(encode_payload(one, {}) for one in given), encode_payload("a,b", {"Content-Type": "text/csv"})]

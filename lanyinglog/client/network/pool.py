@@ -1,8 +1,9 @@
 """The connections that a client's calls share. Each call takes a slot of one, and waits in line if none is free.
 
-A node's backpressure stops a whole connection, so a connection carries one `Traffic` at a time. One that is unused may
-carry any. Connections open as they are needed, in the client's tasks, so that no caller's timeout wastes a handshake
-for which others wait. A connection that is *retired* gets no new calls, and closes with its last one.
+A node's backpressure stops a whole connection, and a large frame holds up all behind it. So a connection carries one
+`Traffic` at a time. One that is unused may carry any. Connections open as they are needed, in the client's tasks, so
+that no caller's timeout wastes a handshake for which others wait. A connection that is *retired* gets no new calls, and
+closes with its last one.
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ from lanyinglog.client.network.watcher import WatchedServers
 from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
-from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_FEATURE, SMALL_REQUESTS_MAX, is_small
+from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_BYTES_MAX, SMALL_FEATURE, SMALL_REQUESTS_MAX, is_small
 from lanyinglog.wire.fetch import SHARED_FEATURE, Fetch, Finish
 from lanyinglog.wire.replies import Welcome
-from lanyinglog.wire.requests import Ping, Publish
+from lanyinglog.wire.requests import Delay, Ping, Publish
 
 LINGER_S = 10.0
 """How long an unused connection to the leader stays. A new one costs three round trips."""
@@ -54,25 +55,37 @@ T = TypeVar("T")
 
 
 class Traffic(Enum):
+    """The kinds of calls that may share a connection. A batch is *large* if it exceeds `SMALL_BYTES_MAX`."""
+
     PUBLISHES = auto()
+    LARGE_PUBLISHES = auto()
     FETCHES = auto()
     """The long polls of a web port's HTTP workers, and their outcomes."""
     SMALL_REQUESTS = auto()
     REQUESTS = auto()
+    LARGE_REQUESTS = auto()
 
     @classmethod
     def of(cls, request: WireMessage) -> Traffic:
         if isinstance(request, Publish):
+            if len(request.batch) > SMALL_BYTES_MAX:
+                return cls.LARGE_PUBLISHES
             return cls.PUBLISHES
         if isinstance(request, Fetch | Finish):
             return cls.FETCHES
         if is_small(request):
             return cls.SMALL_REQUESTS
+        if isinstance(request, Delay):
+            return cls.LARGE_REQUESTS
         return cls.REQUESTS
+
+    @property
+    def is_publishing(self) -> bool:
+        return self in (Traffic.PUBLISHES, Traffic.LARGE_PUBLISHES)
 
     def slots(self, welcome: Welcome) -> float:
         """How many calls one connection carries."""
-        if self is Traffic.PUBLISHES:
+        if self.is_publishing:
             return PUBLISHES_MAX
         if self is Traffic.FETCHES:
             return math.inf if self.allows_leaving(welcome) else 1
@@ -84,7 +97,7 @@ class Traffic(Enum):
         """Whether a caller can leave without its reply. Otherwise only closing the connection ends the node's work."""
         if self is Traffic.FETCHES:  # an older leader can't cancel a single fetch, and an edge may relay to one
             return SHARED_FEATURE in welcome.features and not welcome.edge
-        return self is Traffic.PUBLISHES
+        return self.is_publishing
 
 
 class PooledServers(WatchedServers, Protocol):

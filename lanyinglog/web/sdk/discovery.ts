@@ -13,7 +13,7 @@ import { type Lineage, SeenSeqs, continues } from "./lineage.js"
 import { Link } from "./link.js"
 import { NodeTable, SERVERS_MAX } from "./node_table.js"
 import { IS_MINI, inMicrotask, isMiniProgram, needsSeed, requireWebSocket } from "./platform.js"
-import { PUBLISH_SLOTS, Pool, whileWanted } from "./pool.js"
+import { PUBLISH_SLOTS, Pool, SMALL_BYTES_MAX, whileWanted } from "./pool.js"
 import { Reachability } from "./reachability.js"
 import { type LogInfo, MAIN } from "./routes.js"
 import { Search } from "./search.js"
@@ -413,9 +413,10 @@ export class Servers {
     const deadline = now() + timeout
     const waits = () => now() < deadline && wanted()
     const slots = kind === Kind.publish ? PUBLISH_SLOTS : 1
+    const isLarge = !IS_MINI && !!body?.some((part) => part.length > SMALL_BYTES_MAX)
     let outcome: Outcome = "definite"
     for (const backoff = this.backoff(true); ; await backoff.wait()) {
-      const conn = await this._leaderPool.acquire(waits, undefined, slots).catch((error) => {
+      const conn = await this._leaderPool.acquire(waits, undefined, slots, isLarge).catch((error) => {
         throw new LanyingError(error.code, error.message, outcome)
       })
       if (!conn) throw this.unavailable(timeout, outcome)

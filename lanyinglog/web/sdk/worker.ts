@@ -182,14 +182,11 @@ export class Jobs implements AsyncIterableIterator<Job> {
     const size = this._batchSizes._sizeFor(first, limit, splitAfter)
     const fits = (job: Job) => this._batchSizes._sizeFor(job, limit, splitAfter) === size
     while (batch.length < size) {
-      let job = this._inflight.nextJob(now(), fits)
+      const job = this._inflight.nextJob(now(), fits)
       this._sendDue()
-      if (!job && this._inflight._isReporting) {
-        await new Promise<void>((resolve) => this._waiting.push(resolve))
-        job = this._inflight.nextJob(now(), fits)
-      }
-      if (!job) break
-      batch.push(job)
+      if (job) batch.push(job)
+      else if (this._inflight._isReporting) await new Promise<void>((resolve) => this._waiting.push(resolve))
+      else break
     }
     this._batchSizes._noteBatch(batch, splitAfter)
     for (const job of batch) if (job.lost) job.release() // its redelivery may be in the batch too

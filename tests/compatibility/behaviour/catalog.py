@@ -35,8 +35,10 @@ PROGRAMS = {
     "slow-subscribers": Program(_python("backends", "slow_subscribers")),
     "single-task": Program(_python("backends", "single_task")),
     "shared-client": Program(_python("backends", "shared_client")),
+    "busy-row": Program(_python("light_callers", "beside_a_worker_on_its_row")),
     "webhook": Program(_python("webhook", "receive_backlog"), measures_pusher=True),
     "mqtt-share": Program(_python("mqtt", "sole_member")),
     "javascript-worker": Program(_javascript("worker")),
     "javascript-page": Program(_javascript("page")),
+    "busy-client": Program(_python("light_callers", "beside_an_import_of_its_client")),
 }

@@ -24,6 +24,7 @@ ORDER_MARGINS = {
     "repeated": Margin(1, 0),
     "busy key's wait": Margin(2, 100),
     "quiet key's wait": Margin(2, 50),
+    "overtaking calls": Margin(2, 20),
 }
 COST_MARGINS = {
     "bytes/op": Margin(1.4, 200),

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 7219035569b41428 */
+/* lanyinglog, Apache-2.0, sources e51590ee8fd63838 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

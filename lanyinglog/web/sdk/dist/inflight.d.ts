@@ -119,7 +119,10 @@ export declare class InflightJobs {
     private _releaseNamed;
     /** A lane is released whole or not at all, and those that are `busy` stay. */
     private _releaseNewest;
-    /** Notes that prefetched jobs were released. The leader would count those that are reserved as delivered. */
+    /**
+     * Notes that prefetched jobs were released. The leader would count those that are reserved as delivered. After a
+     * join, it counts all as reserved. But failures must be resent before the first `begin` frame replaces that.
+     */
     private _withdraw;
     _releaseAllPrefetched(): void;
     /** How many prefetched jobs could start together. */

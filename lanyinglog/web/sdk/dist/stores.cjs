@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 7219035569b41428 */
+/* lanyinglog, Apache-2.0, sources e51590ee8fd63838 */
 
 "use strict";
 var __defProp = Object.defineProperty;
