@@ -26,6 +26,7 @@ from lanyinglog.groups.delivery.diagnosis import (
     letters_missed,
     slots_of,
     slots_of_member,
+    why_failing,
     why_idle,
     why_stuck,
 )
@@ -216,6 +217,7 @@ class GroupAdmin:
         exact = backlog.messages if backlog.is_exact else 0
         why = why_idle(group, dispatcher, self._reader.last_seq, now, sure=sure, fetched=fetched, backlog=exact)
         stuck = why_stuck(group, dispatcher, self._reader.last_seq, now, exact)
+        stuck = stuck or why_failing(name, group, term.last_failures.streaks, wall_ns)
         row = {
             "group": name,
             "mode": group.settings.mode,

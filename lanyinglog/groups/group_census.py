@@ -24,7 +24,7 @@ from lanyinglog.errors import NotLeader
 from lanyinglog.groups.backlog_age import BacklogAge
 from lanyinglog.groups.backlog_count import BacklogCount
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
-from lanyinglog.groups.delivery.diagnosis import GroupCounts, counts_of, why_stuck
+from lanyinglog.groups.delivery.diagnosis import GroupCounts, counts_of, why_failing, why_stuck
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.groups import names_after
@@ -49,6 +49,9 @@ class CensusRow(NamedTuple):
     counts: GroupCounts
     oldest_s: float | None
     stuck: int = 0
+    failures: int = 0
+    """The attempts that have failed since this node began to lead."""
+    dead_lettered: int = 0
 
 
 class Census(NamedTuple):
@@ -162,8 +165,11 @@ class GroupCensus:
         counts = counts_of(group, dispatcher, reader.first_seq, reader.last_seq, time.time_ns())
         if counts.behind and not counts.members:  # nothing reads for this group, so other topics were counted too
             counts = counts._replace(behind=min(counts.behind, self._ages.at_most(name)))
+        streaks = term.last_failures.streaks
+        is_failing = why_failing(name, group, streaks, time.time_ns()) is not None
+        row = CensusRow(name, counts, 0.0, is_failing, streaks.total(name, group), group.dead)
         if not counts.behind:
-            return CensusRow(name, counts, 0.0)
+            return row
         exact = 0
         since = self._ages.known(name)
         if since is not None:
@@ -173,7 +179,7 @@ class GroupCensus:
         is_stuck = why_stuck(group, dispatcher, reader.last_seq, trio.current_time(), exact) is not None
         if since is not None:
             age_s = _age_s(since)
-        return CensusRow(name, counts, age_s, is_stuck)
+        return row._replace(counts=counts, oldest_s=age_s, stuck=is_stuck or is_failing)
 
 
 def _age_s(stored_ns: int) -> float:

@@ -38,11 +38,16 @@ def _metrics(census: Census) -> Iterator[Metric]:
     text = "Workers that are connected and not silent. HTTP workers count only during a request."
     yield gauges("group_members", text, "group", by_group("members"))
     yield gauges("group_paused", "1 if the group is paused.", "group", by_group("paused"))
-    text = "1 if the group has workers, and yet its work is stuck."
+    text = "1 if the group has workers, and yet its work is stuck, as when all its jobs fail."
     yield gauges("group_stuck", text, "group", {row.group: row.stuck for row in rows})
     ages = {row.group: row.oldest_s for row in rows if row.oldest_s is not None}
     text = "Age of the oldest unsettled message, or 0 if there is none. Absent until the leader has found it."
     yield gauges("group_oldest_message_age_seconds", text, "group", ages)
     # The rows that add up several groups are left out, because such a sum falls when a group leaves it.
-    acked = {row.group: row.counts.acked for row in rows if row.group not in (OTHERS, END_USERS)}
+    named = [row for row in rows if row.group not in (OTHERS, END_USERS)]
+    acked = {row.group: row.counts.acked for row in named}
     yield counters("group_acked_messages", "Messages that the group has acknowledged.", "group", acked)
+    text = "Attempts that have failed or were rejected, since this node began to lead."
+    yield counters("group_failures", text, "group", {row.group: row.failures for row in named})
+    text = "Messages that have become dead letters, also if they were redriven or dropped since."
+    yield counters("group_dead_lettered_messages", text, "group", {row.group: row.dead_lettered for row in named})

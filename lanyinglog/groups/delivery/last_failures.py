@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import NamedTuple
 
+from lanyinglog.groups.delivery.failure_streaks import FailureStreaks
 from lanyinglog.machine.groups import FAILED_MAX, Group
 
 KEPT_MAX = 2 * FAILED_MAX
@@ -23,6 +24,7 @@ class LastFailure(NamedTuple):
 class LastFailures:
     def __init__(self) -> None:
         self._failures: OrderedDict[tuple[str, int], LastFailure] = OrderedDict()  # by group and seq
+        self.streaks = FailureStreaks()
 
     def note(self, name: str, seq: int, failure: LastFailure) -> None:
         self._failures[name, seq] = failure

@@ -17,6 +17,8 @@ class GroupTraits:
     """Whether its workers take a key's messages one at a time, even if they don't report their slots."""
     holds_jobs_long: bool = False
     """Whether a job that runs for very long is normal, and so no reason to call the group stuck."""
+    has_own_checks: bool = False
+    """Whether its feature reports it when all jobs fail, so that the group must not be called stuck for that too."""
 
 
 ORDINARY = GroupTraits()

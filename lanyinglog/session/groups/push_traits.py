@@ -16,4 +16,5 @@ def push_traits(name: str, settings: GroupSettings) -> GroupTraits:
         kind_of=kind_of,
         works_singly=name.startswith(WEBHOOK_GROUP_PREFIX),
         holds_jobs_long=settings.filters[0].startswith(SEND_PREFIX),  # for as long as a provider's rate demands
+        has_own_checks=name.startswith(WEBHOOK_GROUP_PREFIX),
     )
