@@ -75,6 +75,8 @@ def rows_from(reports: Sequence[NodeReport], silent: Mapping[str, NodeFailure]) 
             found[report.node]["fenced_by"] = fenced_by
         if refused := report.health.get("refused"):
             found[report.node]["refused"] = refused
+        if not_ready := report.health.get("not_ready"):
+            found[report.node]["not_ready"] = not_ready
         for name, peer in report.status.get("peers", {}).items():
             clients[name] = clients.get(name) or peer.get("client")
             zones[name] = zones.get(name) or peer.get("zone")

@@ -36,6 +36,7 @@ from lanyinglog.node.fence import TakeoverFence
 from lanyinglog.node.limit_usage import LimitUsage
 from lanyinglog.node.loop_lag import LoopLag
 from lanyinglog.node.peers import PeerNetwork
+from lanyinglog.node.readiness import ReadinessWatch
 from lanyinglog.process.watchdog import Watchdog
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.session.context import StoredContext
@@ -84,6 +85,7 @@ class ClientSources:
 
     context: StoredContext
     watchdog: Watchdog
+    readiness: ReadinessWatch
     mqtt: Callable[[], MqttHealth]
 
 
@@ -228,3 +230,6 @@ def _add_clients(report: HealthReport, sources: ClientSources) -> None:
     stuck = sources.watchdog.stuck()
     if stuck:
         report["stuck"] = stuck
+    not_ready = sources.readiness.report()
+    if not_ready:
+        report["not_ready"] = not_ready

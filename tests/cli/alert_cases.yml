@@ -142,3 +142,27 @@ tests:
           - {value: 1, labels: '{alertname="LanyinglogNoLeader", cluster="a"}'}
           - {value: 1, labels: '{alertname="LanyinglogNoPusher", cluster="b"}'}
           - {value: 1, labels: '{alertname="LanyinglogEdgesGone", cluster="c"}'}
+
+  - name: a node that stays unready fires, and an election, a restart and a catch-up do not
+    interval: 1m
+    input_series:
+      - {series: 'lanyinglog_ready{instance="cut-off"}', values: 0x8}
+      - {series: 'lanyinglog_has_leader{instance="cut-off"}', values: 0x8}
+      - {series: 'lanyinglog_catching_up{instance="cut-off"}', values: 1x8}
+      - {series: 'lanyinglog_ready{instance="restarted"}', values: 0 1 0 stale _ 0 0 1 1}
+      - {series: 'lanyinglog_ready{instance="behind"}', values: 0x8}
+      - {series: 'lanyinglog_has_leader{instance="behind"}', values: 1x8}
+      - {series: 'lanyinglog_catching_up{instance="behind"}', values: 1x8}
+    promql_expr_test:
+      - {expr: &unready 'count by (instance) (ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: []}
+      - {expr: *unready, eval_time: 6m, exp_samples: [{value: 1, labels: '{instance="cut-off"}'}]}
+
+  - name: further dead letters fire while earlier ones wait, and an election adds none
+    interval: 1m
+    input_series:
+      - {series: 'lanyinglog_group_dead_lettered_messages_total{instance="a", group="g"}', values: 2 2 stale}
+      - {series: 'lanyinglog_group_dead_lettered_messages_total{instance="b", group="g"}', values: _ _ _ 2 2 2 3x15}
+    promql_expr_test:
+      - {expr: &further 'count by (alertname) (ALERTS)', eval_time: 5m, exp_samples: []}
+      - {expr: *further, eval_time: 7m, exp_samples: [{value: 1, labels: '{alertname="LanyinglogNewDeadLetters"}'}]}
+      - {expr: *further, eval_time: 18m, exp_samples: []}

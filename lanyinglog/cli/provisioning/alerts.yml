@@ -102,6 +102,14 @@ groups:
         annotations:
           summary: "Members of the log {{ or $labels.log \"main\" }} can't reach {{ $labels.peer }}"
           description: "The log tolerates one failure less. Run lanyinglog doctor."
+      # A catch-up has the more patient alert LanyinglogNodeCatchesUp.
+      - alert: LanyinglogNodeNotReady
+        expr: lanyinglog_ready == 0 unless (lanyinglog_catching_up == 1 and lanyinglog_has_leader == 1)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready in the log {{ or $labels.log \"main\" }}"
+          description: "Do not stop another node. lanyinglog doctor has the reason."
       - alert: LanyinglogFrequentElections
         expr: max by (cluster, log) (changes(lanyinglog_term[10m])) > 5
         labels: {severity: warning}
@@ -197,13 +205,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The group {{ $labels.group }} has workers, and yet its work is stuck"
-          description: "lanyinglog group info has the cause, such as a handler that hangs."
+          description: "lanyinglog group info has the cause, such as a handler that hangs, or jobs that all fail."
       - alert: LanyinglogDeadLetters
         expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_dead_letters{group!="*users"}[2m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "The group {{ $labels.group }} has {{ $value }} dead letters"
           description: "lanyinglog dlq list shows why they failed. Redrive or drop them."
+      # The alert above fires only once while dead letters wait.
+      - alert: LanyinglogNewDeadLetters
+        expr: max by (cluster, log, group) (increase(lanyinglog_group_dead_lettered_messages_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The group {{ $labels.group }} has made dead letters in the last 10 minutes"
+          description: "lanyinglog dlq reasons shows why they failed."
       - alert: LanyinglogGroupMissedMessages
         expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_missed_messages{group!~"webhook[.].+|push[.]clock|push[.]wakeups|push[.]webhook-test", group!="*users"}[2m])) > 0
         labels: {severity: critical}

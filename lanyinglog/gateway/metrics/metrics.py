@@ -140,6 +140,8 @@ def _identity(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     members = {kind: kinds.count(kind) for kind in ("voter", "learner")}
     yield gauges("members", "Cluster members known to this node: voter or learner.", "kind", members)
     yield gauge("has_leader", "1 if the node knows the current leader.", status.replica.leader is not None)
+    text = "1 if the node knows a leader, is a member, has caught up, and its disk works."
+    yield gauge("ready", text, probes.why_not_ready(status.replica) is None)
     text = "1 if the node is catching up after downtime or a disk loss."
     yield gauge("catching_up", text, status.replica.catch_up is not None)
     text = "The first seq at which this node's log differs from the majority's or, without one, its leader's, or 0."
