@@ -10,11 +10,12 @@ import trio
 from session.harness import FIRST, batch, fill, open_sessions
 from support.memory_service import MemoryLease, MemoryLogService
 
+from lanyinglog.groups import coordinator
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.failures import Failure
 from lanyinglog.machine.groups import Group, encode_change
-from lanyinglog.wire.groups import Deliver, Work, Working
+from lanyinglog.wire.groups import AckKind, AckRange, Deliver, Settle, Work, Working
 
 pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("in_virtual_time")]
 HOUR_NS = 3_600 * 10**9
@@ -43,6 +44,22 @@ async def test_dead_letters_that_retention_has_removed_are_missed_and_not_listed
         await admin.letters_redrive("g", 3, 3)
         assert ((await admin.letters_redrive("g"))["missed"], list(group.failed)) == (4, [6, 7])
         assert (await admin.letters_drop("g"))["missed"] == 0
+
+
+@pytest.mark.parametrize(("ranges_max", "missed", "kept"), [(3, 0, [(1, 4), (5, 6)]), (2, 3, [(5, 6)])])
+async def test_dead_letters_that_leave_a_full_list_are_missed(ranges_max, missed, kept, monkeypatch, autojump_clock):
+    monkeypatch.setattr(coordinator, "LETTERS_MAX", ranges_max)
+    async with leading(start=10) as (service, admin, at):
+        group, client = service.group_table["g"], await at.client()
+        group.letters.add(1, 4)
+        group.letters.add(5, 6)
+        await client.ask(Work("g", "w", {}, FIRST, 9, 1 << 20), 5, Working)
+        await client.expect(Deliver, 5)
+        await client.send(Settle(1, (AckRange(AckKind.REJECT, 10, 11),)), 5)
+        await trio.sleep(2)
+        assert list(group.letters) == [*kept, (11, 12)]
+        assert (group.missed, (await admin.group_info("g"))["missed"]) == (missed, missed)
+        assert (await admin.group_clear_missed("g"))["missed"] == 0
 
 
 @pytest.mark.parametrize("has_worker", [False, True])
