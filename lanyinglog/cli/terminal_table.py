@@ -1,7 +1,7 @@
 """Formats rows as a terminal table, in linear time.
 
 Rich's tables measure and wrap each cell, which takes about 1 ms per row, and a log may have 100,000 topics. Cells are
-never truncated: the terminal wraps a line that is too wide.
+never truncated here: the terminal wraps a line that is too wide. A command may pass long texts through `shortened`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from lanyinglog.format.readable import all_readable
 from lanyinglog.text.escaping import visible
 
+CUT_MARK = "..."
 _GAP = "  "
 _BOLD, _DIM = "1", "2"
 _ROLE_STYLES = {"leader": "1;32", "unreachable": "1;31", "candidate": "33"}
@@ -51,6 +52,25 @@ def table_lines(
     padded = [_padded(one, styled=styled) for one in kept.values()]
     heading, *lines = (_GAP.join(cells).rstrip(" ") for cells in zip(*padded, strict=True))
     return [heading, rule * total(), *lines]
+
+
+def width_left(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], *, width: int) -> int:
+    """How much of ``width`` a table of ``columns`` leaves for one further column."""
+    return width - sum(_column(name, rows).width + len(_GAP) for name in columns)
+
+
+def shortened(text: str, width: int) -> str:
+    """``text``, or if a table would show it wider than ``width``, its beginning and `CUT_MARK`."""
+    if len(text) <= width and _cell_width(visible(text)) <= width:
+        return text
+    kept = ""
+    room = width - len(CUT_MARK)
+    for character in text[:room]:
+        room -= _cell_width(visible(character))
+        if room < 0:
+            break
+        kept += character
+    return kept + CUT_MARK
 
 
 def _column(name: str, rows: Sequence[Mapping[str, Any]]) -> _Column:

@@ -126,6 +126,25 @@ def test_a_trace_is_shown_with_a_line_for_each_frame(cluster: Cluster, group: st
     assert "original time  20" in shown
 
 
+def test_a_payload_is_whole_with_full_and_marked_where_a_table_cuts_it(cluster: Cluster, capsys, monkeypatch) -> None:
+    payload = "张伟\x1b" + "x" * 300
+    with sync.connect(cluster.server) as client, client.work("long", "long") as jobs:
+        client.publish("long", payload.encode() + b"\xff")
+        jobs.next_job(60).reject("why " * 30)
+
+    def listed(*options: str, columns: int = 80) -> str:
+        monkeypatch.setenv("COLUMNS", str(columns))
+        assert program.run(["dlq", "list", "long", *options, "--server", cluster.server]) == 0
+        return capsys.readouterr().out
+
+    assert json.loads(listed())["payload"] == r"\u5f20\u4f1f\x1b" + "x" * 53
+    assert json.loads(listed("--full"))["payload"] == payload + r"\xff"
+    assert r"张伟\x1b" + "x" * 300 + r"\xff" in listed("--full", "--format=table")
+    assert listed("--format=table", columns=300).endswith(r"张伟\x1b" + "x" * 49 + "...\n")
+    narrow = listed("--format=table").splitlines()[-1]
+    assert (len(narrow), narrow[-3:]) == (80, "...")
+
+
 @pytest.mark.parametrize(("readable", "status"), [("$dead.other", 403), ("$dead.>", 200)])
 def test_a_search_needs_the_right_to_read_the_dead_letters(cluster, group, tmp_path, readable, status) -> None:
     token = token_with(cluster, tmp_path, "--watch", "--subscribe", readable)

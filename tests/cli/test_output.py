@@ -18,7 +18,7 @@ from support.cli_process import Cluster, run
 import lanyinglog
 import lanyinglog.sync
 from lanyinglog.cli import output, program
-from lanyinglog.cli.terminal_table import table_lines
+from lanyinglog.cli.terminal_table import shortened, table_lines
 
 CONTROLS = "\x1b]0;x\x07\x9b2J\u202e"
 
@@ -101,6 +101,14 @@ def test_columns_line_up_with_wide_characters_and_only_roles_have_colours() -> N
     ]
     row = {"topic": "leader", "role": "leader"}
     assert table_lines([row], ("topic", "role"), width=80, styled=True)[2] == "leader  \x1b[1;32mleader\x1b[0m"
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [("12345678", "12345678"), ("123456789", "12345..."), ("注文注文注", "注文..."), ("\x1b" * 3, "\x1b...")],
+)
+def test_a_text_is_cut_by_its_width_on_the_screen_and_marked(text: str, shown: str) -> None:
+    assert shortened(text, 8) == shown
 
 
 def test_a_row_of_a_table_costs_few_calls(capsys: pytest.CaptureFixture[str]) -> None:

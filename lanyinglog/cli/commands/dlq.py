@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import sys
 import time
 from collections import Counter
@@ -19,6 +20,7 @@ from lanyinglog.cli.connect import Client
 from lanyinglog.cli.dead_letters import Action, PendingLetters
 from lanyinglog.cli.group_status import of_group, print_group
 from lanyinglog.cli.options import Command, Count, Decorator, parsed_by, stacked
+from lanyinglog.cli.terminal_table import CUT_MARK, shortened, width_left
 from lanyinglog.cli.units import counted
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.dead_letters import SEQS_AT_ONCE_MAX, LetterFilter, pattern_of, reason_in
@@ -31,6 +33,9 @@ if TYPE_CHECKING:
 PATTERNS_MAX = 10_000
 _LETTER_COLUMNS = ("seq", "time", "topic", "of_seq", "deliveries", "reason", "payload")
 _SHOWN = 60
+"""How much of a payload is listed without ``--full``: bytes in JSON, and columns in a table."""
+_PAYLOAD_BYTES_DECODED = 4 * (_SHOWN + 1)  # more characters than are shown, so that a longer payload gets its mark
+_REASON_WIDTH_MIN = 30
 _DONE = {"redrive": "redriven", "drop": "dropped"}
 
 
@@ -126,7 +131,7 @@ def reasons(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client
 @_selectors
 @click.option("--after", type=Count(0), default=0, metavar="SEQ", help="Begin after the dead letter with this seq.")
 @click.option("--limit", type=Count(1, sys.maxsize), metavar="N", help="List only the first N.")
-@click.option("--full", is_flag=True, help="Instead of a table, show each with its key, original time and stack trace.")
+@click.option("--full", is_flag=True, help="Show each with its whole payload, key, original time and stack trace.")
 @of_group
 def list_letters(
     name: str,
@@ -140,16 +145,20 @@ def list_letters(
 ) -> None:
     """List the pending dead letters of GROUP. Shows the original topic and seq of each, and why it failed."""
     with closing(PendingLetters(client, name, form=form).matching(wanted, seqs, after=after)) as letters:
-        rows = [_row_of(letter) for letter in islice(letters, limit)]
+        listed = islice(letters, limit)
+        if not output.is_table(form):
+            _print_as_json(listed, full=full)
+            next(letters, None)  # at the end of the list, it warns of those that the log no longer has
+            return
+        if full:
+            last_seq = _print_in_full(listed)
+        else:
+            last_seq = _print_table(listed)
         has_more = next(letters, None) is not None
-    if rows and full and output.is_table(form):
-        _print_in_full(rows)
-    else:
-        empty = _none_found(name, is_selection=bool(wanted.has_conditions or seqs or after))
-        droppable = ("time", "deliveries", "of_seq", "payload")
-        output.print_rows(rows, _LETTER_COLUMNS, form=form, empty=empty, droppable=droppable)
-    if has_more and output.is_table(form):
-        output.note(f"there are more dead letters: continue with --after {rows[-1]['seq']}")
+    if last_seq is None:
+        output.echo(_none_found(name, is_selection=bool(wanted.has_conditions or seqs or after)))
+    if has_more:
+        output.note(f"there are more dead letters: continue with --after {last_seq}")
 
 
 def _row_of(letter: Message) -> output.Row:
@@ -174,9 +183,26 @@ def _row_of(letter: Message) -> output.Row:
     }
 
 
-def _print_in_full(rows: Iterable[output.Row]) -> None:
-    for row in rows:
-        for field, value in row.items():
+def _full_row_of(letter: Message) -> output.Row:
+    row = {**_row_of(letter), "payload": letter.payload.decode(errors="backslashreplace")}
+    if "dead-omitted" in letter.headers:
+        row["omitted_bytes"] = letter.headers["dead-omitted"]
+    return row
+
+
+def _print_as_json(letters: Iterable[Message], *, full: bool) -> None:
+    for letter in letters:
+        if full:
+            output.print_json(_full_row_of(letter))
+        else:
+            output.print_json(_row_of(letter))
+
+
+def _print_in_full(letters: Iterable[Message]) -> int | None:
+    """Prints each dead letter as it comes, because each may be large. Returns the last one's seq."""
+    last_seq = None
+    for letter in letters:
+        for field, value in _full_row_of(letter).items():
             if value is None:
                 continue
             label = field.replace("_", " ")
@@ -184,6 +210,26 @@ def _print_in_full(rows: Iterable[output.Row]) -> None:
                 output.echo(f"{label:<15}{line}")
                 label = ""
         output.echo("")
+        last_seq = letter.seq
+    return last_seq
+
+
+def _print_table(letters: Iterable[Message]) -> int | None:
+    """Prints a line for each dead letter, in which long texts are cut. Returns the last one's seq."""
+    rows: list[dict[str, Any]] = []
+    for letter in letters:
+        beginning = letter.payload[:_PAYLOAD_BYTES_DECODED].decode(errors="backslashreplace")
+        rows.append({**_row_of(letter), "payload": shortened(beginning, _SHOWN), "trace": None})
+    if not rows:
+        return None
+    left = width_left(rows, ("seq", "topic"), width=shutil.get_terminal_size().columns)
+    for row in rows:
+        if row["reason"] is not None:
+            row["reason"] = shortened(row["reason"], max(left, _REASON_WIDTH_MIN))
+    output.print_table(rows, _LETTER_COLUMNS, droppable=("time", "deliveries", "of_seq", "payload"))
+    if any(str(row[column]).endswith(CUT_MARK) for row in rows for column in ("reason", "payload")):
+        output.note("--full shows whole reasons and payloads")
+    return int(rows[-1]["seq"])
 
 
 @dlq.command(cls=Command)
