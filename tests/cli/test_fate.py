@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import json
+import re
 from http.client import HTTPConnection
 
 import pytest
 from support.browser import Browser
 from support.cli_process import run
 from support.manual import blocks
+from support.ports import free_port
 from support.prerequisites import needs
 from support.waiting import until
 
 import lanyinglog.sync
 from lanyinglog import BadRequest, JobStatus, UnknownGroup
 from lanyinglog.access import tokens
+from lanyinglog.cli import program
 from lanyinglog.cli.local.temporary import temporary_cluster
+from lanyinglog.client.push.webhooks import Webhooks
+from lanyinglog.errors import Forbidden
 
 WAIT_S = 60
 
@@ -159,6 +164,50 @@ def test_the_command_finds_a_key_and_escapes_its_reason(node, client):
     assert "no match among the 3,002" in cli(node, "fate --topic keys --key 471").err
     assert rb"reason: no \x1b[2Jvat" in cli(node, f"fate {seq} --format table").out
     assert [cli(node, f"fate {words}").code for words in ("", "1 --key k", "1 --topic t", "999999")] == [2, 2, 2, 1]
+
+
+def test_without_a_match_it_names_the_searches_of_dead_letters_and_delayed_messages(node, client):
+    bury(client, "outlasted")
+    client.purge("outlasted")
+    client.publish_later("outlasted", b"x", delay=3_600)
+    advised = re.findall(r": lanyinglog (\w+ list .*)", cli(node, "fate --topic outlasted --key 4711").err)
+    found = [run(*line.replace("GROUP", "outlasted").split()).rows for line in advised]
+    assert [len(rows) for rows in found] == [1, 1]
+
+
+@pytest.fixture(scope="module")
+def awaits_webhook(node):
+    """The seq of a message whose webhook is paused."""
+    with lanyinglog.sync.connect(node.servers, timeout=WAIT_S) as client:
+        client.webhooks.add("crm", f"http://127.0.0.1:{free_port()}/", filter="hooked")
+        client.webhooks.pause("crm")
+        return client.publish("hooked", b"x", key="4711").seq
+
+
+def test_the_command_gives_the_state_of_a_webhook_that_has_yet_to_deliver(node, client, awaits_webhook):
+    words = client.webhooks.info("crm").words
+    assert f"    webhook: {words}\n" in cli(node, f"fate {awaits_webhook} --format table").out.decode()
+    [message] = cli(node, f"fate {awaits_webhook} --log main").rows
+    assert message["groups"][0]["webhook"] == {"why": "paused", "words": words}
+
+
+def test_without_the_right_to_see_webhooks_the_command_says_so_and_answers(node, awaits_webhook, monkeypatch, capsys):
+    def refuse(_):
+        raise Forbidden("no right")
+
+    monkeypatch.setattr(Webhooks, "_endpoints", refuse)
+    assert program.run(["fate", str(awaits_webhook), "--server", node.servers]) == 0
+    shown = capsys.readouterr()
+    assert "webhook" not in json.loads(shown.out)["groups"][0]
+    assert "the state of the webhooks is not shown: no right" in shown.err
+
+
+@needs("Chromium")
+def test_the_dashboard_gives_the_state_of_a_webhook(node, awaits_webhook, tmp_path):
+    with Browser(tmp_path, f"{node.web}/#/messages?filter=hooked&text=4711") as browser:
+        browser.wait("!!document.querySelector('#messages summary')")
+        browser.value("document.querySelector('#messages summary').click()")
+        browser.wait("document.querySelector('.fate')?.textContent.includes('webhook: it is paused')")
 
 
 def test_jobs_come_in_pages(node, client):

@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import click
 
 from lanyinglog.cli import output, spelling
 from lanyinglog.cli.connect import Client, log_option, with_client
-from lanyinglog.cli.options import Command, Count
-from lanyinglog.errors import ConfigError
-from lanyinglog.format.fate import FATES_LIMIT, FATES_LIMIT_MAX, JOBS_LIMIT, JOBS_LIMIT_MAX, WHY, Fate, JobStatus
+from lanyinglog.cli.options import Command, Count, command_here
+from lanyinglog.errors import ConfigError, LanyingError
+from lanyinglog.format.fate import (
+    FATES_LIMIT,
+    FATES_LIMIT_MAX,
+    JOBS_LIMIT,
+    JOBS_LIMIT_MAX,
+    WHY,
+    Fate,
+    JobState,
+    JobStatus,
+)
 from lanyinglog.format.routes import MAIN
+from lanyinglog.push.webhooks.webhook import GROUP_PREFIX, group_of
+
+_OPEN_STATES = (JobState.WAITING, JobState.RUNNING, JobState.RETRYING)
 
 
 @click.command(cls=Command)
@@ -35,19 +47,31 @@ def fate(seq: int | None, topic: str | None, key: str | None, limit: int, client
     It may be waiting, running, retrying, dead or finished. Give its SEQ, or its --topic and --key.
     """
     if seq is not None and topic is None and key is None:
-        _print_fate(client.fate(seq), form)
+        _print_fates([client.fate(seq)], client, form)
         return
     if seq is not None or topic is None:
         raise ConfigError("give either SEQ, or --topic and perhaps --key")
     spelling.check_topics(client, topic)
     found = client.fates(topic, key=key, limit=limit)
-    for message in found.messages:
-        _print_fate(message, form)
+    _print_fates(found.messages, client, form)
     if not found.complete:
         searched = f"only the newest {found.searched:,} messages of {topic} were searched"
         output.warn(f"{searched}: it is unknown whether older ones match", form=form)
     elif not found.messages:
         output.warn(f"no match among the {found.searched:,} retained messages of {topic}", form=form)
+    if not found.messages:
+        output.warn(_other_searches(topic, key), form=form)
+
+
+def _other_searches(topic: str, key: str | None) -> str:
+    """Names the commands that find a message which is not in its topic."""
+    selection = ["--topic", topic]
+    if key:
+        selection += ["--key", key]
+    return (
+        f"a dead letter may outlast its message: {command_here('dlq list', 'GROUP', options=selection)}\n"
+        f"  a delayed message is not in its topic yet: {command_here('delayed list', topic)}"
+    )
 
 
 @click.command(name="jobs", cls=Command)
@@ -73,10 +97,42 @@ def list_jobs(name: str, after: int, limit: int, client: Client, form: str) -> N
         output.warn(f"there are more jobs: continue with --after {page.jobs[-1].seq}", form=form)
 
 
-def _print_fate(message: Fate, form: str) -> None:
-    if not output.is_table(form):
-        output.print_json(message.as_dict())
-        return
+def _print_fates(messages: Sequence[Fate], client: Client, form: str) -> None:
+    webhooks: Mapping[str, output.Row] = {}
+    if any(_is_open_in_webhook(status) for message in messages for status in message.groups):
+        webhooks = _webhook_states(client, form)
+    for message in messages:
+        open_groups = [status.group for status in message.groups if _is_open_in_webhook(status)]
+        concerned = {group: webhooks[group] for group in open_groups if group in webhooks}
+        if output.is_table(form):
+            _print_fate(message, concerned)
+        else:
+            _print_as_json(message, concerned)
+
+
+def _is_open_in_webhook(status: JobStatus) -> bool:
+    return status.group.startswith(GROUP_PREFIX) and status.state in _OPEN_STATES
+
+
+def _webhook_states(client: Client, form: str) -> dict[str, output.Row]:
+    """The state of each webhook, by its group. It asks as ``webhook list`` does, and so needs the same rights."""
+    try:
+        webhooks = client.webhooks.list()
+    except LanyingError as error:
+        output.warn(f"the state of the webhooks is not shown: {error.message}", form=form)
+        return {}
+    return {group_of(webhook.name): {"why": webhook.why, "words": webhook.words} for webhook in webhooks}
+
+
+def _print_as_json(message: Fate, webhooks: Mapping[str, output.Row]) -> None:
+    row = message.as_dict()
+    for status in row["groups"]:
+        if status["group"] in webhooks:
+            status["webhook"] = webhooks[status["group"]]
+    output.print_json(row)
+
+
+def _print_fate(message: Fate, webhooks: Mapping[str, output.Row]) -> None:
     output.echo(_heading(message))
     if not message.retained:
         output.echo("  the log no longer has it, so its fate is unknown in groups that are not listed")
@@ -84,6 +140,8 @@ def _print_fate(message: Fate, form: str) -> None:
         output.echo("  no group or webhook has a filter that matches it")
     for status in message.groups:
         _print_status(f"  {status.group}", status)
+        if status.group in webhooks:
+            output.echo(f"    webhook: {webhooks[status.group]['words']}")
 
 
 def _print_status(label: str, status: JobStatus) -> None:

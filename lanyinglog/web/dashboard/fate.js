@@ -33,8 +33,11 @@ const MEANINGS = {
   removed: t`the log no longer has it`,
 }
 const GROUPS_SHOWN = 1000
+const OPEN_STATES = ["waiting", "running", "retrying"]
+const WEBHOOK_PREFIX = "webhook."
 
 const rank = ({ state }) => Object.keys(STATES).indexOf(state)
+const isOpenInWebhook = ({ group, state }) => group.startsWith(WEBHOOK_PREFIX) && OPEN_STATES.includes(state)
 const timeOf = (timestamp) => moment(timestamp / 1e6)
 const note = (...parts) => make("p", { className: "soft" }, ...parts)
 
@@ -44,26 +47,32 @@ export function fateSection({ seq, log }) {
   const refresh = make("button", { type: "button", className: "copy", onclick: load }, t`Refresh`)
   async function load() {
     const { messages, detail } = await request("fate", { seq, ...inLog(log) })
-    if (messages) content.replaceChildren(...groupElements(messages[0]))
-    else content.replaceChildren(note(detail))
+    if (!messages) return content.replaceChildren(note(detail))
+    const [fate] = messages
+    let reply = {}
+    if (fate.groups.some(isOpenInWebhook)) reply = await request("push/webhooks")
+    const webhooks = new Map(reply.webhooks?.map((webhook) => [WEBHOOK_PREFIX + webhook.name, webhook]))
+    content.replaceChildren(...groupElements(fate, webhooks))
+    if (reply.detail) content.append(note(t`The state of the webhooks is not shown: ${reply.detail}`))
   }
   load()
   return make("div", {}, make("p", { className: "headers" }, t`What became of it`, " ", refresh), content)
 }
 
-function groupElements({ log, retained, groups }) {
+function groupElements({ log, retained, groups }, webhooks) {
   const shown = groups.sort((first, second) => rank(first) - rank(second)).slice(0, GROUPS_SHOWN)
-  const elements = [make("dl", {}, ...shown.flatMap((status) => groupEntry(status, log)))]
+  const elements = [make("dl", {}, ...shown.flatMap((status) => groupEntry(status, log, webhooks.get(status.group))))]
   if (!retained) elements.push(note(MEANINGS.removed))
   else if (!groups.length) elements.push(note(t`No group or webhook has a filter that matches it.`))
   if (groups.length > shown.length) elements.push(note(t`${whole.format(shown.length)} of ${whole.format(groups.length)}`))
   return elements
 }
 
-function groupEntry(status, log) {
+function groupEntry(status, log, webhook) {
   const link = make("a", { href: addressOf("groups", { group: status.group, ...inLog(log) }) }, status.group)
   const description = make("dd", {}, make("b", {}, STATES[status.state]), " · ", MEANINGS[status.why] ?? status.why)
   description.append(note([...facts(status)].join(" · ")))
+  if (webhook && isOpenInWebhook(status)) description.append(note(t`webhook: ${webhook.words}`))
   const failure = [status.reason, status.trace].filter(Boolean).join("\n")
   if (failure) description.append(make("pre", { tabIndex: 0 }, failure))
   return [make("dt", {}, link), description]
