@@ -6,6 +6,7 @@ import trio
 import lanyinglog
 from lanyinglog import ClientState, FailureKind, NotSent, Unavailable
 from lanyinglog.cli.outage_log import OutageLog
+from lanyinglog.client.network.client_state import Need
 from lanyinglog.errors import BadRequest, Busy, Forbidden, NoLeader
 from lanyinglog.limits import FULL_ADVICE
 from lanyinglog.wire.replies import Error
@@ -140,6 +141,72 @@ async def test_a_full_leader_fails_no_call_that_has_its_connection(nodes, autoju
         with pytest.raises(NotSent, match="connections_max"):
             await client.publish_once("name", [("t", "x")])
         assert (await client.publish("t", "x")).seq == 1
+
+
+async def test_a_client_that_can_open_no_further_connection_uses_those_that_it_has(nodes, autojump_clock):
+    async with lanyinglog.connect(nodes.addresses, fail_fast_after=3) as client:
+        await client.publish("t", "x")
+        await client.table("rows").get("a")
+        nodes.down = {1, 2, 3}
+        with pytest.raises(NotSent):
+            await client.publish_once("name", [("t", "x")], timeout=4)
+        assert await client.table("rows").get("a") is None
+        assert (await client.publish("t", "x")).seq == 1
+
+
+async def test_an_answer_of_the_leader_ends_the_failing_of_reads(nodes, autojump_clock):
+    """Otherwise an increment that has outlasted an outage could not read its sum."""
+    async with lanyinglog.connect(nodes.addresses, fail_fast_after=3) as client:
+        await lose_cluster(client, nodes, "killed")
+        client._servers.note_served(Need.LEADER)
+        client._servers.check_reachable(Need.ANY_NODE)
+
+
+@pytest.mark.parametrize("fault", ["killed", "frozen", "restarted and frozen"])
+@pytest.mark.parametrize("timeout", [0.2, 1])
+async def test_a_client_whose_short_calls_all_fail_is_not_connected(fault, timeout, nodes, autojump_clock):
+    states = []
+    async with lanyinglog.connect(nodes.addresses, on_state=states.append) as client:
+        await client.publish_once("first", [("t", "x")])
+        if fault != "frozen":
+            nodes.kill(1, 2, 3)
+        if fault != "killed":
+            nodes.down.clear()
+            nodes.frozen = {1, 2, 3}
+        for _ in range(10):
+            await trio.sleep(0.3)
+            with pytest.raises(lanyinglog.LanyingError):
+                await client.publish_once("second", [("t", "x")], timeout=timeout)
+        assert client.state.cause is not None
+        nodes.down.clear()
+        nodes.frozen.clear()
+        await client.publish_once("third", [("t", "x")])
+        await trio.sleep(5)
+    assert [state.name for state in states] == ["connecting", "connected", "reconnecting", "connected", "closed"]
+
+
+async def test_an_election_between_two_calls_changes_no_state(nodes, autojump_clock):
+    states = []
+    async with lanyinglog.connect(nodes.addresses, on_state=states.append) as client, trio.open_nursery() as calls:
+        await client.publish_once("first", [("t", "x")])
+        nodes.leader = None
+        nodes.kill(1)
+        await trio.sleep(0.1)
+        calls.start_soon(client.publish_once, "second", [("t", "x")])
+        await trio.sleep(1.5)
+        nodes.leader = 2
+    assert [state.name for state in states] == ["connecting", "connected", "closed"]
+
+
+async def test_an_error_names_the_failure_of_the_leader_for_as_long_as_others_name_it(nodes, autojump_clock):
+    nodes.kill(1)
+    async with lanyinglog.connect(nodes.addresses[1:], timeout=6) as client:
+        for _ in range(4):
+            with pytest.raises(NotSent, match=r":1 can't be reached \(other nodes have named it as the leader\)"):
+                await client.publish("t", "x")
+        nodes.leader = None
+        with pytest.raises(NotSent, match="knows no leader"):
+            await client.publish("t", "x")
 
 
 STREAMS = {

@@ -21,7 +21,10 @@ StateName = Literal["idle", "connecting", "connected", "reconnecting", "unauthor
 RETRY_GAP_S = 1.5
 """A client that has not searched for this long has stopped trying. The pauses between its retries are shorter."""
 FAILING_SEARCH_S = 2.0
-"""A search that has had only failures for this long counts as an outage, although no connection was lost."""
+"""A search that has had only failures for this long counts as an outage, although no connection was lost.
+
+A search that follows an abandoned one continues its time, because calls may have shorter timeouts than this.
+"""
 FAIL_FAST_S_MIN = 3.0
 """An election takes up to 2 s (P9), and a distant client needs another second to connect."""
 keeps_timeouts: ContextVar[bool] = ContextVar("keeps_timeouts", default=False)
@@ -72,12 +75,14 @@ class StateTracker:
         self._connections = 0
         self._was_connected = False
         self._loss: NodeFailure | None = None  # until a connection serves again, or the client stops trying
+        self._abandoned_began_at = math.inf  # until a node is found or serves, or the client stops trying
         self._settles_at = math.inf
         self._alarm: Alarm | None = None  # exists while `run` runs
 
     @contextmanager
     def searching(self) -> Iterator[None]:
-        search = _Search(anyio.current_time(), is_for_outage=self._loss is not None)
+        began_at = min(anyio.current_time(), self._abandoned_began_at)
+        search = _Search(began_at, is_for_outage=self._loss is not None)
         self._searches.add(search)
         if self._loss is not None:
             self._note_outage(self._loss)
@@ -85,9 +90,19 @@ class StateTracker:
             self._change("connecting")
         try:
             yield
+        except BaseException:
+            self._abandoned_began_at = min(self._abandoned_began_at, search.began_at)
+            raise
+        else:
+            self._abandoned_began_at = math.inf
         finally:
             self._searches.remove(search)
             self._settle_later()
+
+    @property
+    def has_searched_in_vain(self) -> bool:
+        """Whether the client counts as connected, although it has abandoned each search for `FAILING_SEARCH_S`."""
+        return self.state.name == "connected" and anyio.current_time() - self._abandoned_began_at >= FAILING_SEARCH_S
 
     @contextmanager
     def connected(self) -> Iterator[None]:
@@ -122,6 +137,7 @@ class StateTracker:
             self._change(self.state.name, cause)
 
     def note_served(self) -> None:
+        self._abandoned_began_at = math.inf
         if self.state.name != "connected" and not self._has_outage:
             self._loss = None
             self._was_connected = True
@@ -164,6 +180,7 @@ class StateTracker:
         if self._searches:
             return
         self._loss = None
+        self._abandoned_began_at = math.inf
         if self._connections:
             self.note_served()
         elif self.state.name != "unauthorized":

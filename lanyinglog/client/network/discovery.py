@@ -17,7 +17,7 @@ from anyio.abc import TaskGroup
 from lanyinglog.client.network.client_state import Need, keeps_timeouts
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.dialling import TIMEOUT_FACTOR_MAX, NodeDialler
-from lanyinglog.client.network.failures import ConnectionLost, FailureKind
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind, NodeFailure
 from lanyinglog.client.network.leader_search import HeadStart, LeaderSearch
 from lanyinglog.client.network.liveness import HANDSHAKE_ROUND_TRIPS
 from lanyinglog.client.network.node_search import NodeSearch
@@ -115,9 +115,15 @@ class Servers(NodeDialler):
     async def _search(self, need: Need, find: Callable[[], Awaitable[NodeConnection]]) -> NodeConnection:
         self._note_lacking(need, anyio.current_time())
         with self.tracker.searching():
+            if self.tracker.has_searched_in_vain:  # a frozen node causes no failure within a short call
+                self.tracker.note_failure(self.nodes.cause or self._no_answer(), is_unauthorized=False)
             conn = await find()
         self._lacking_since.pop(need, None)
         return conn
+
+    def _no_answer(self) -> NodeFailure:
+        address = self.nodes.leader or next(iter(self.nodes.addresses), "")
+        return NodeFailure(str(address), FailureKind.TIMEOUT, "no node has accepted a connection in time")
 
     async def _find_leader(self, head_start: HeadStart) -> NodeConnection:
         while True:
@@ -196,23 +202,22 @@ class Servers(NodeDialler):
         self.tracker.note_served()
         if self._lacking_since:
             self._lacking_since.pop(need, None)
+            self._lacking_since.pop(Need.ANY_NODE, None)  # the leader is a node too
 
     # ---------------------------------------------------------------------------------------------- failing fast
     def check_reachable(self, need: Need, kind: type[Unavailable] = Unavailable) -> None:
-        """Comes first in a call. Raises ``kind`` if no node has met ``need`` for ``fail_fast_after``."""
+        """Comes first in a call. Raises ``kind`` if no node has met ``need`` for ``fail_fast_after``.
+
+        An open connection still meets it, although the client may be unable to open another.
+        """
         fail_fast_s = self.tracker.fail_fast_s
         if fail_fast_s is None or need not in self._lacking_since or keeps_timeouts.get():
             return
         lacking_s = anyio.current_time() - self._lacking_since[need]
-        if lacking_s >= fail_fast_s and not self._is_at_full_node(need):
+        if lacking_s >= fail_fast_s and not self.watchers.has_answering(need, self.nodes):
             error = kind(f"no {need.value} has answered for {lacking_s:.0f} s: {self.nodes.explain()}")
             error.outcome = Outcome.DEFINITE
             raise error
-
-    def _is_at_full_node(self, need: Need) -> bool:
-        """A node that takes no further connection still serves those that the client has."""
-        full = {failure.address for failure in self.nodes.failing_with(FailureKind.FULL)}
-        return any(str(conn.address) in full for conn in self.watchers.connections(need))
 
     async def require_reachable(self, need: Need, kind: type[Unavailable] = Unavailable) -> None:
         """`check_reachable` for a task. It suspends only before it raises, so that a loop of retries blocks nothing."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from itertools import count, groupby
 
@@ -238,13 +238,22 @@ class NodeTable:
 
     @property
     def cause(self) -> NodeFailure | None:
-        """What explains a wait best: a full leader, or else the latest failure. None after a served request."""
+        """What explains a wait best: the leader's failure, or else the latest one. None after a served request."""
         if self._latest is None:
             return None
         for refusal in self.failing_with(FailureKind.FULL):
             if self.named_leader is None or refusal.address == str(self.named_leader):
                 return refusal
-        return self._latest
+        return self._failure_of_named_leader() or self._latest
+
+    def _failure_of_named_leader(self) -> NodeFailure | None:
+        """Why the client can't use the node to which others redirect it."""
+        if self.named_leader is None or not self.failing_with(FailureKind.NOT_LEADER):
+            return None
+        failure = self.failure_at(self.named_leader)
+        if failure is None or failure.kind in _REDIRECTS:
+            return None
+        return replace(failure, text=f"{failure.text} (other nodes have named it as the leader)")
 
     def explain(self) -> str:
         """`cause`, for the message of a timeout."""

@@ -44,6 +44,19 @@ class Watchers:
     def connections(self, need: Need) -> list[NodeConnection]:
         return [watcher._conn for watcher in self.running if watcher._need is need]
 
+    def has_answering(self, need: Need, nodes: NodeTable) -> bool:
+        """Whether a connection to one of ``nodes`` meets ``need``, and is not silent.
+
+        That of an unread subscription does not count: it takes no call, and so its silence would never be noticed.
+        """
+        for watcher in self.running:
+            if watcher._need is not need or watcher._servers.nodes is not nodes:
+                continue
+            is_unread = watcher.has_streams and not watcher._is_waiting()
+            if watcher._conn.silent_at is None and not is_unread:
+                return True
+        return False
+
     @property
     def may_fill_link(self) -> bool:
         """Whether a suspect connection has so much unconfirmed that new connections may wait behind it."""
