@@ -66,6 +66,24 @@ const cases = {
     await until(24)
     return [...endings, await publish(), await get()]
   },
+  /** The node takes no connection after the first two, so a call that needs a third fails. */
+  "no further connection": async () => {
+    await Promise.all([publish(), get()])
+    await until(5)
+    const endings = [await ending(client.publishOnce("order", [["t", "x"]], { timeout: 4 }))]
+    return [...endings, await publish(), await get()].map(([code]) => code)
+  },
+  "short calls": async () => {
+    const publishOnce = () => ending(client.publishOnce(`${now()}`, [["t", "x"]], { timeout: 1 }))
+    await publishOnce()
+    const names = []
+    for (let time = 5; time < 15; time += 1.3) {
+      await until(time)
+      await publishOnce()
+      names.push(client.state.name)
+    }
+    return names
+  },
   listeners: async () => {
     const heard = []
     console.warn = () => {}

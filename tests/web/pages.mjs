@@ -1,5 +1,6 @@
 // A page in virtual time, for test_pages.py. Its WebSockets lead to a scripted node, and its HTTP is answered here.
 import { connect as connectTcp } from "node:net"
+import { tokenOf } from "./stores/twins.mjs"
 
 const [module, address, name, ...given] = process.argv.slice(2)
 const { connect, parts } = await import(module)
@@ -18,6 +19,7 @@ console.warn = () => {}
 /** What becomes of a new connection or request: it "works", "fails" or "hangs". */
 let network = "works"
 let isNodeUp = true
+let refusalMs = 0
 let validToken = "first"
 let login = () => validToken
 let dials = 0
@@ -30,7 +32,7 @@ globalThis.WebSocket = class {
     this.path = url.replace("ws://node", "")
     dials++
     if (network === "hangs") return
-    if (network === "fails" || !isNodeUp) return void setTimeout(() => this.onclose({}))
+    if (network === "fails" || !isNodeUp) return void setTimeout(() => this.onclose({}), refusalMs)
     const [host, port] = address.split(":")
     this.socket = connectTcp({ host, port, noDelay: true }, () => this.onopen())
     this.socket.on("data", (data) => this.onmessage({ data }))
@@ -157,6 +159,40 @@ const cases = {
     await sleep(10)
     const [overAt, resumedAt] = await Promise.all([faults[fault]().then(now), resume().then(now)])
     return resumedAt - overAt
+  },
+  /** What `useConnection` shows from the start of a page until after a fault, and the names that `onState` gets. */
+  "shown states": async (fault) => {
+    const { createSession } = await import(new URL("sdk/dist/stores.js", module))
+    validToken = tokenOf("anna")
+    isNodeUp = fault !== "down at first"
+    refusalMs = 300 // later than the render that the token causes
+    const [shown, names] = [[], []]
+    const onState = ({ name }) => names.push(name)
+    const session = createSession((servers, options) => connect(servers, { ...options, onState }), {
+      servers: "ws://node",
+      user: "anna",
+      token: () => sleep(0.2).then(() => validToken),
+    })
+    const connection = session.connection()
+    connection.subscribe(() => {
+      const { state, error } = connection.getSnapshot()
+      shown.push(error ? `${state} ${error.code}` : state)
+    })
+    session.presence("t").subscribe(() => {})
+    await sleep(2)
+    isNodeUp = true
+    if (fault === "expired token") refuseAll()
+    if (fault === "lost connection") cutAll()
+    if (fault === "restarted node") await faults[fault]()
+    await sleep(10)
+    return [shown.slice(shown.indexOf("connecting")), names]
+  },
+  "plain HTTP": async () => {
+    delete crypto.subtle.digest // the real one takes the place of this file's
+    const send = await features.publishOnce()
+    Object.defineProperty(crypto, "subtle", { value: undefined })
+    await send()
+    return "sent"
   },
   "offline dials": async () => {
     const publish = await features.publish()

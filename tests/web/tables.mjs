@@ -55,6 +55,14 @@ assert.deepEqual([pair((await rows.next()).value), (await rows.next()).value.del
 const waiting = rows.next()
 rows.close()
 assert.equal((await waiting).done, true)
+
+// The stores load one key, and not those that begin with it.
+const exactKey = { [Symbol.for("exactKey")]: true }
+for (const [key, expected] of Object.entries({ k: ["k=new"], oth: [] })) {
+  const watch = table.watch(key, exactKey)
+  assert.deepEqual(await all(watch.current()), expected)
+  watch.close()
+}
 assert.equal((await client.tables()).find((one) => one.table === "js").rows, 4)
 client.close()
 console.log("done")

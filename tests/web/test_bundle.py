@@ -30,8 +30,8 @@ def test_the_built_client_is_up_to_date() -> None:
 
 def test_the_built_client_is_small() -> None:
     built = (WEB / "lanyinglog.js").read_bytes()
-    assert len(gzip.compress(built, compresslevel=9)) <= 49 * 1024  # the default level depends on Python's version
-    assert (WEB / "lanyinglog-mini.js").stat().st_size <= 155_000
+    assert len(gzip.compress(built, compresslevel=9)) <= 50 * 1024  # the default level depends on Python's version
+    assert (WEB / "lanyinglog-mini.js").stat().st_size <= 155_500
 
 
 def test_the_build_for_apps_has_nothing_that_their_engines_reject() -> None:
@@ -83,7 +83,7 @@ def test_the_package_has_the_built_client_and_its_present_types() -> None:
         assert (SOURCES / "dist" / name).read_bytes() == (WEB / name).read_bytes()
     first_lines = {path.read_text().splitlines()[0] for path in (WEB / "lanyinglog.js", SOURCES / "dist/client.d.ts")}
     assert len(first_lines) == 1
-    only_for_apps = {"sha256", "utf8", *(path.stem for path in SOURCES.glob("*_mini.ts"))}
+    only_for_apps = {"utf8", *(path.stem for path in SOURCES.glob("*_mini.ts"))}
     typed = {path.name.removesuffix(".d.ts") for path in SOURCES.glob("dist/*.d.ts")}
     assert typed == {path.stem for path in SOURCES.glob("*.ts")} - only_for_apps
 

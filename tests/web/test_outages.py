@@ -264,6 +264,21 @@ def test_new_calls_fail_fast_until_the_client_has_noticed_the_recovery(clock, fa
     ]
 
 
+def test_no_call_fails_fast_while_an_open_connection_can_serve_it(clock) -> None:
+    class FullNode(Node):
+        async def _serve(self, stream):
+            if len(self.dialled_at) < 2:
+                await super()._serve(stream)
+
+    seen = run(clock, "no further connection", FullNode(clock).address, failFastAfter=3)
+    assert seen["result"] == ["unavailable", "done", READ]
+
+
+def test_a_client_is_not_connected_while_its_short_calls_fail(clock) -> None:
+    names = run(clock, "short calls", Node(clock, frozen=FROM_THE_FAULT).address)["result"]
+    assert "connected" not in names[1:], "the first call ends before the node counts as silent"
+
+
 def test_a_refused_token_shows_in_the_state(clock) -> None:
     seen = run(clock, "first", clock.serve(says(error("bad_token"), then_close=True)), token="a.b.c")
     assert (seen["result"][0], seen["states"]) == ("bad_token", ["connecting", "unauthorized unauthorized", "closed"])

@@ -91,6 +91,28 @@ def test_an_ended_session_shows_in_the_state_until_the_next_sign_in(site, featur
     assert site.run("end session", feature, how) == [f"unauthorized {kind}", None]
 
 
+@pytest.mark.parametrize(
+    ("fault", "expected"),
+    [
+        ("down at first", ["connecting", "connecting unreachable", "connected"]),
+        ("expired token", ["connecting", "connected", "reconnecting", "connected"]),
+        ("lost connection", ["connecting", "connected", "reconnecting", "connected"]),
+        ("restarted node", ["connecting", "connected", "reconnecting", "reconnecting unreachable", "connected"]),
+    ],
+)
+def test_only_a_failed_attempt_to_connect_is_an_error_of_the_page(site, fault, expected):
+    shown, names = site.run("shown states", fault)
+    assert shown == expected
+    assert names == [state for state in expected if " " not in state], "onState hears only of a new name"
+
+
+def test_a_page_without_crypto_subtle_derives_the_same_producer_id(site):
+    site.clock = None
+    assert site.run("plain HTTP") == "sent"
+    secure, plain = (parse_batch(request.batch) for request in site.requests if isinstance(request, Publish))
+    assert plain.producer == secure.producer
+
+
 def test_a_sign_in_shows_in_the_state_although_no_call_is_waiting(site):
     assert site.run("sign in again") == ["unauthorized no_token", "connected"]
 

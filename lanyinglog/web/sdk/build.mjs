@@ -11,8 +11,8 @@ import { gzipSync } from "node:zlib"
 import { build, transform } from "esbuild"
 import { minify } from "terser"
 
-const GZIP_BYTES_MAX = 49 * 1024
-const MINI_BYTES_MAX = 155_000
+const GZIP_BYTES_MAX = 50 * 1024
+const MINI_BYTES_MAX = 155_500
 
 const hash = createHash("sha256")
 for (const folder of [".", "react", "stores"]) {

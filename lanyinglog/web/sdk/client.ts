@@ -223,6 +223,10 @@ export class Client {
   onState(listener: StateListener): () => void {
     return this._logs._reporter._listen(listener)
   }
+  /** @internal Tells the stores why attempts to connect fail, or that none does. There is one such listener. */
+  onAttempts(listener: (failure?: NodeFailure) => void): void {
+    this._logs._reporter._onAttempts = listener
+  }
 
   /**
    * Publishes one message, and resolves when it is on disk on a majority of nodes. Messages keep call order, and

@@ -186,7 +186,7 @@ export class Servers {
       // One refusal proves nothing: a token may just have expired, or a node may have died in the handshake.
       if (refusals > 1) this._logs._reporter._refusal = refusal
       else if (!refusals) this._logs._reporter._refusal = undefined
-      reachability._failure = this._nodes._explain()
+      reachability._failure = reachability._failedAttempt = this._nodes._explain()
       this._noteUnreachable()
       // Another log may have been removed or moved. And if `main` has no leader, a browser gets no welcome here.
       const lacksRoutes = this.isWeb && toLeader && !this._logs.hasRoutes
@@ -272,9 +272,8 @@ export class Servers {
   _failFast(need: Need): Promise<never> | undefined {
     if (!this._mayFailFast) return
     const reachability = this._reachability(need !== Need.anyNode)
-    const since = reachability._unreachableSince
     const afterS = this._logs._failFastAfter
-    if (now() - since < afterS || reachability._hasHeardSince(since)) return
+    if (now() - reachability._unreachableSince < afterS || reachability._canServe) return
     let error = this.unavailable(afterS, "definite")
     if (need === Need.write) error = notSent(error.message)
     return nextTurn().then(() => Promise.reject(error))

@@ -7,6 +7,7 @@
 import { LanyingError } from "./errors.js"
 import type { Canceller, HttpRequest, HttpResponse, MiniProgram, PlaceStorage } from "./platform_types.js"
 import type { SocketListener, TlsOptions, Transport } from "./platform_types.js"
+import { digest } from "./sha256.js"
 
 /** Whether this is the build for apps. The other builds drop the code that depends on it. */
 export const IS_MINI: boolean = false
@@ -137,8 +138,9 @@ export const WORD = /^[\p{L}\p{N}_]{1,64}$/u
 export const needsSeed = (): boolean => false
 export function setSeed(_seed: string): void {}
 export const randomBytes = (count: number): Uint8Array => crypto.getRandomValues(new Uint8Array(count))
+/** A page from plain HTTP has no `crypto.subtle`. `digest` only stands in, because it takes over ten times as long. */
 export async function sha256(data: Uint8Array): Promise<Uint8Array> {
-  if (!crypto.subtle) throw new LanyingError("bad_request", "publishOnce needs a page from https or localhost")
+  if (!crypto.subtle) return digest(data)
   return new Uint8Array(await crypto.subtle.digest("SHA-256", data as BufferSource))
 }
 

@@ -19,6 +19,8 @@ export class Reachability {
   _seekers = 0
   /** Why a connection is missing. */
   _failure: NodeFailure | undefined
+  /** Why the last attempt to get it has failed. A connection that was lost, and is replaced at once, leaves none. */
+  _failedAttempt: NodeFailure | undefined
   /** Since when a connection has been sought in vain. */
   _unreachableSince = Infinity
   private _timer: ReturnType<typeof setTimeout> | undefined
@@ -35,8 +37,8 @@ export class Reachability {
   }
 
   /** A node that takes no further connection may still serve those that it has. */
-  _hasHeardSince(time: number): boolean {
-    return [...this._connections].some((conn) => !conn._isSilent && conn._heardAt > time)
+  get _canServe(): boolean {
+    return [...this._connections].some((conn) => !conn._isSilent)
   }
 
   _noteUnreachable(): void {
@@ -45,7 +47,7 @@ export class Reachability {
   }
   _noteReached(): void {
     this._unreachableSince = Infinity
-    if (!this._seekers) this._failure = undefined
+    if (!this._seekers) this._failure = this._failedAttempt = undefined
     this._update()
   }
 

@@ -1,4 +1,4 @@
-/** SHA-256 (FIPS 180-4), for apps, which have no `crypto.subtle`. */
+/** SHA-256 (FIPS 180-4), for apps and for pages from plain HTTP, which have no `crypto.subtle`. */
 const PRIMES: number[] = []
 for (let number = 2; PRIMES.length < 64; number++) if (PRIMES.every((prime) => number % prime)) PRIMES.push(number)
 /** The constants are the first 32 bits of the fractions of roots. A double has 18 bits to spare for that. */

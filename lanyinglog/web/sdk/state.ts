@@ -18,6 +18,8 @@ export class StateReporter {
   _refusal: NodeFailure | undefined
   /** Exists while the token function keeps failing. */
   _tokenFailure: NodeFailure | undefined
+  /** Called at each update, also if the state keeps its name. */
+  _onAttempts: ((failure?: NodeFailure) => void) | undefined
   private readonly _listeners = new Set<StateListener>()
   /** Whether the client has had a connection since it was last idle. */
   private _wasConnected = false
@@ -52,6 +54,7 @@ export class StateReporter {
         this._wasConnected = false
         this._set("idle")
       }
+      this._onAttempts?.(parts.map((part) => part._failedAttempt).find(Boolean))
     })
   }
 

@@ -190,7 +190,8 @@ export class Table {
   watch(prefix = "", options: WatchOptions = {}): Watch {
     checkOptions(options, ["onReset", "timeout"])
     const { onReset, timeout = this._servers.isWeb ? Infinity : this._timeout } = options
-    return new Watch(this._servers, this._reader, this.name, checkKey(prefix, 0), timeout, onReset)
+    const isExact = options[Symbol.for("exactKey")]
+    return new Watch(this._servers, this._reader, this.name, checkKey(prefix, 0), timeout, onReset, isExact)
   }
 
   /** The seq that a read must include, and its timeout. */

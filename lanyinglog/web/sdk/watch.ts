@@ -21,6 +21,11 @@ export interface WatchOptions {
   onReset?: () => unknown
   /** Seconds without a usable node after which reading fails. In a browser the default is no limit. */
   timeout?: number
+  /**
+   * @internal For the stores: the current rows are only that of the prefix itself. Changes of longer keys still follow,
+   * because a node selects them by prefix. An earlier client ignores it, since `checkOptions` sees no symbols.
+   */
+  [exactKey: symbol]: boolean
 }
 
 /** A table's current rows, and then each change. Use `for await`; leaving the loop closes it. */
@@ -44,6 +49,7 @@ export class Watch implements AsyncIterableIterator<Row> {
     private readonly _prefix: string,
     private readonly _timeout: number,
     private readonly _onReset?: () => unknown,
+    private readonly _isExact?: boolean,
   ) {
     _servers.enter(this)
   }
@@ -92,7 +98,8 @@ export class Watch implements AsyncIterableIterator<Row> {
 
   private async _readPage(): Promise<Row[]> {
     const [after, before] = lastOf(this._pages) ?? [null, 0]
-    const query = { table: this._table, prefix: this._prefix, after }
+    const wanted = this._isExact ? { keys: [this._prefix] } : { prefix: this._prefix, after }
+    const query = { table: this._table, ...wanted }
     const [page, eras] = await this._reader.readPage(query, this._timeout, () => !this._closed)
     const shared = sharedWith(this._eras, eras) ?? 0
     if (shared < before) throw rewound(before, shared)

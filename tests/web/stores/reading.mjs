@@ -30,11 +30,11 @@ await check({
     await pass()
     equal(tab.shown, "0 sent")
   },
-  async "50 rooms share a client and a watch, and have no timer when idle"({ cluster, session, pass, timers }) {
+  async "50 rooms share a client, and have no timer when idle"({ cluster, session, pass, timers }) {
     const shared = session()
     for (let index = 0; index < 100; index++) watch(shared.room(`chat.${index % 50}.*`))
     await pass()
-    deepEqual([cluster.clients.length, cluster.feeds().length, cluster.calls, timers.size], [1, 51, 50, 0])
+    deepEqual([cluster.clients.length, cluster.feeds().length, cluster.calls, timers.size], [1, 100, 50, 0])
   },
   async "10,000 lines are one snapshot, and scrollback has no gap"({ cluster, open, pass }) {
     const tab = await open()
@@ -83,6 +83,73 @@ await check({
     tab.now.retry()
     await pass()
     deepEqual([cluster.rows.get("anna.chat").text, tab.now.error], ["1", null])
+  },
+  async "a room loads and heeds only its own mark"({ cluster, session, pass }) {
+    cluster.append("room.7.ben", "hello")
+    for (const room of ["room.70", "room.8"]) cluster.put(`anna.${room}`, "9")
+    cluster.put("anna.room.7", "0")
+    const room = watch(session().room("room.7.*"))
+    await pass()
+    room.snapshots.length = 0
+    cluster.put("anna.room.70", "10")
+    await pass()
+    deepEqual([cluster.loadedKeys, room.now.unread, room.snapshots], [["anna.room.7"], 1, []])
+  },
+  async "a mark outlasts its room only until it is saved"({ cluster, session, pass }) {
+    write(cluster, "ben", 1)
+    const shared = session()
+    watch(shared.connection())
+    async function visit(use = () => {}) {
+      const room = watch(shared.room("chat.*"))
+      await pass()
+      const { unread } = room.now
+      use(room.now)
+      room.close()
+      await pass(1)
+      return unread
+    }
+    await visit((room) => {
+      cluster.isOffline = true
+      room.markRead()
+    })
+    cluster.isOffline = false
+    equal(await visit(), 0)
+    deepEqual([cluster.rows.get("anna.chat").text, cluster.feeds()], ["1", []])
+    cluster.put("anna.chat", "")
+    equal(await visit(), 1) // the session has not kept the mark
+  },
+  async "markRead before the lines have loaded marks those, and no later ones"({ cluster, session, pass }) {
+    write(cluster, "ben", 2)
+    const store = session().room("chat.*")
+    store.getSnapshot().markRead() // a child's effect runs before its parent has subscribed
+    const room = watch(store)
+    await pass()
+    deepEqual([cluster.rows.get("anna.chat")?.text, room.snapshots.some(({ unread }) => unread)], ["2", false])
+    write(cluster, "ben", 1)
+    await pass()
+    equal(room.now.unread, 1)
+  },
+  async "a snapshot keeps the parts that have not changed"({ cluster, open, pass }) {
+    write(cluster, "ben", 1)
+    const tab = await open()
+    cluster.faults.push(() => Promise.reject(failure("forbidden")))
+    tab.now.send("refused")
+    await pass()
+    const { lines } = tab.now
+    tab.snapshots.length = 0
+    tab.now.markRead()
+    await pass()
+    deepEqual([tab.shown, tab.now.unread, tab.snapshots.length], ["0 sent, refused failed", 0, 1])
+    equal(tab.now.lines, lines)
+  },
+  async "null skips a store"({ cluster, session, pass }) {
+    const shared = session()
+    const [room, presence, table] = [shared.room(null), shared.presence(null), shared.table(null)].map(watch)
+    equal(room.now.send("hello"), false)
+    room.now.markRead()
+    await pass()
+    deepEqual([room.shown, room.now.isLoaded, presence.now.count, table.now.rows.length], ["", false, 0, 0])
+    deepEqual([room.now.error, presence.now.error, table.now.error, cluster.clients], [null, null, null, []])
   },
   async "a read notification leaves with the one that replaces it"({ cluster, session, pass }) {
     const inbox = watch(session().inbox())

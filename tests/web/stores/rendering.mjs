@@ -18,6 +18,7 @@ function Page({ user }) {
   const { state, client } = useConnection()
   const room = useRoom("chat.*")
   const sizes = [usePresence("chat.*").count, useTable("prices").rows.length, useInbox().unread]
+  deepEqual([useRoom(null).lines, usePresence(null).users, useTable(null).rows], [[], [], []])
   const frame = { user, firstUser, client, room, texts: room.lines.map((line) => line.text).join() }
   frames.push(frame)
   useEffect(() => void (committed = frame))

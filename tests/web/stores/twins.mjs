@@ -52,6 +52,8 @@ export class MemoryCluster {
   messages = []
   names = new Map()
   rows = new Map()
+  /** The keys of the rows that watches have begun with. */
+  loadedKeys = []
   notifications = []
   clients = []
   calls = 0
@@ -88,7 +90,7 @@ export class MemoryCluster {
     const row = { key, text, deleted: !text }
     if (text) this.rows.set(key, row)
     else this.rows.delete(key)
-    for (const feed of this.feeds("table")) feed.push(row)
+    for (const feed of this.feeds("table")) if (key.startsWith(feed.prefix)) feed.push(row)
   }
 
   connect = async (_servers, { token }) => {
@@ -123,7 +125,12 @@ export class MemoryCluster {
       },
       presence: () => this.#open("presence", { users: new Set(), count: 0 }),
       table: () => ({
-        watch: () => this.#open("table", { current: () => [...this.rows.values()] }),
+        watch: (prefix, { [Symbol.for("exactKey")]: isExact }) => {
+          const isWanted = ({ key }) => (isExact ? key === prefix : key.startsWith(prefix))
+          const current = [...this.rows.values()].filter(isWanted)
+          this.loadedKeys.push(...current.map(({ key }) => key))
+          return this.#open("table", { prefix, current: () => current })
+        },
         update: async (key, change) => {
           await reach()
           if (!this.mayUpdate) throw failure("forbidden")

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e51590ee8fd63838 */
+/* lanyinglog, Apache-2.0, sources 44e65be598261151 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

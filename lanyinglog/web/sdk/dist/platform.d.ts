@@ -53,5 +53,6 @@ export declare const WORD: RegExp;
 export declare const needsSeed: () => boolean;
 export declare function setSeed(_seed: string): void;
 export declare const randomBytes: (count: number) => Uint8Array;
+/** A page from plain HTTP has no `crypto.subtle`. `digest` only stands in, because it takes over ten times as long. */
 export declare function sha256(data: Uint8Array): Promise<Uint8Array>;
 export declare const defaultStorage: () => PlaceStorage | undefined;

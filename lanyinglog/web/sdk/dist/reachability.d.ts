@@ -11,6 +11,8 @@ export declare class Reachability {
     _seekers: number;
     /** Why a connection is missing. */
     _failure: NodeFailure | undefined;
+    /** Why the last attempt to get it has failed. A connection that was lost, and is replaced at once, leaves none. */
+    _failedAttempt: NodeFailure | undefined;
     /** Since when a connection has been sought in vain. */
     _unreachableSince: number;
     private _timer;
@@ -19,7 +21,7 @@ export declare class Reachability {
     /** Why a connection is missing or silent. */
     get _cause(): NodeFailure | undefined;
     /** A node that takes no further connection may still serve those that it has. */
-    _hasHeardSince(time: number): boolean;
+    get _canServe(): boolean;
     _noteUnreachable(): void;
     _noteReached(): void;
     /** Call it after each change of a field. */

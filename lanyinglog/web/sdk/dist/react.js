@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e51590ee8fd63838 */
+/* lanyinglog, Apache-2.0, sources 44e65be598261151 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -14,6 +14,8 @@ export declare class StateReporter {
     _refusal: NodeFailure | undefined;
     /** Exists while the token function keeps failing. */
     _tokenFailure: NodeFailure | undefined;
+    /** Called at each update, also if the state keeps its name. */
+    _onAttempts: ((failure?: NodeFailure) => void) | undefined;
     private readonly _listeners;
     /** Whether the client has had a connection since it was last idle. */
     private _wasConnected;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e51590ee8fd63838 */
+/* lanyinglog, Apache-2.0, sources 44e65be598261151 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
@@ -75,8 +75,41 @@ var Scope = class _Scope {
   }
 };
 
+// stores/snapshots.ts
+function keepUnchanged(before, after) {
+  const merged = __spreadValues({}, after);
+  let hasChanged = false;
+  for (const part in after) {
+    if (isEqual(before[part], after[part])) merged[part] = before[part];
+    else hasChanged = true;
+  }
+  return hasChanged ? merged : before;
+}
+function isEqual(before, after) {
+  if (before === after) return true;
+  const kind = kindOf(before);
+  if (kind !== kindOf(after)) return false;
+  if (kind === "Date") return before.getTime() === after.getTime();
+  if (kind === "Error") return before.code === after.code && before.message === after.message;
+  if (kind === "Array")
+    return before.length === after.length && before.every((item, at) => isEqual(item, after[at]));
+  if (kind !== "Object") return false;
+  const names = Object.keys(before);
+  return names.length === Object.keys(after).length && names.every((name) => isEqual(before[name], after[name]));
+}
+function kindOf(value) {
+  const kind = Object.prototype.toString.call(value).slice("[object ".length, -1);
+  if (kind !== "Object") return kind;
+  const prototype = Object.getPrototypeOf(value);
+  return prototype && Object.getPrototypeOf(prototype) ? "Instance" : kind;
+}
+
 // stores/store.ts
 var COALESCE_MS = 30;
+function constantStore(snapshot) {
+  return { subscribe: () => () => {
+  }, getSnapshot: () => snapshot, getServerSnapshot: () => snapshot };
+}
 var LazyStore = class {
   constructor() {
     this.onStop = () => {
@@ -126,7 +159,9 @@ var LazyStore = class {
     clearTimeout(this._timer);
     this._timer = void 0;
     if (!this._scope) return;
-    this._snapshot = this._makeSnapshot();
+    const before = this.getSnapshot();
+    this._snapshot = keepUnchanged(before, this._makeSnapshot());
+    if (this._snapshot === before) return;
     for (const listener of [...this._listeners]) {
       if (this._listeners.has(listener)) listener();
     }
@@ -175,12 +210,13 @@ var ConnectionStore = class extends LazyStore {
     this._onClient = _onClient;
     this._client = null;
     this._connectError = null;
+    this._failedAttempt = null;
     this._tokenError = null;
     this._signedOut = null;
   }
   _start(scope) {
     scope.onEnd(() => {
-      this._client = this._connectError = this._tokenError = this._signedOut = null;
+      this._client = this._connectError = this._failedAttempt = this._tokenError = this._signedOut = null;
     });
     this.connecting = this._connect(() => this._fetchToken());
     this.connecting.then(
@@ -192,10 +228,16 @@ var ConnectionStore = class extends LazyStore {
     );
   }
   _adopt(client, scope) {
+    var _a;
     scope.onEnd(() => client.close());
     if (scope.isEnded) return;
     this._client = client;
     client.onState(() => this._notifySoon());
+    (_a = client.onAttempts) == null ? void 0 : _a.call(client, (failure) => {
+      if (scope.isEnded) return;
+      this._failedAttempt = failure != null ? failure : null;
+      this._notifySoon();
+    });
     this._onClient(client, scope);
     this._notifySoon();
   }
@@ -226,6 +268,11 @@ var ConnectionStore = class extends LazyStore {
     }
     return token;
   }
+  _failureOf(client) {
+    const { name, cause } = client.state;
+    if (name === "unauthorized" || !client.onAttempts) return cause;
+    return cause && this._failedAttempt;
+  }
   _makeSnapshot() {
     var _a;
     const client = this._client;
@@ -233,7 +280,8 @@ var ConnectionStore = class extends LazyStore {
     if (!client) return { state: "connecting", error: null, client };
     if (this._signedOut) return { state: "unauthorized", error: this._signedOut, client };
     const { name, cause } = client.state;
-    const error = (_a = this._tokenError) != null ? _a : cause && storeError(cause.kind, cause.text);
+    const failure = this._failureOf(client);
+    const error = (_a = this._tokenError) != null ? _a : failure && storeError(failure.kind, failure.text);
     if (name === "unauthorized" && (cause == null ? void 0 : cause.kind) === "no_token") return { state: "reconnecting", error, client };
     return { state: name, error, client };
   }
@@ -875,22 +923,49 @@ var PresenceStore = class extends FeedStore {
   }
 };
 
-// stores/table.ts
-var ROWS_MAX = 1e5;
-var TableStore = class extends FeedStore {
-  constructor(connection, _name, _prefix) {
-    super(connection);
-    this._name = _name;
-    this._prefix = _prefix;
+// stores/read_marks.ts
+var TABLE = "last-read";
+var SAVE_PAUSE_S = 2;
+var EXACT_KEY = /* @__PURE__ */ Symbol.for("exactKey");
+function laterOf(row, mark) {
+  if (row && /^\d+$/.test(row.text) && BigInt(row.text) > mark) return BigInt(row.text);
+  return mark;
+}
+var ReadMarks = class {
+  constructor(connection, _user) {
+    this.connection = connection;
+    this._user = _user;
+    this._held = /* @__PURE__ */ new Map();
+  }
+  /** The caller must subscribe to it at once. */
+  of(room) {
+    if (!this._held.has(room)) {
+      const mark = new ReadMark(this, `${escapeUser(this._user)}.${room}`);
+      mark.onStop = () => {
+        if (!mark.isSaving) this._held.delete(room);
+      };
+      this._held.set(room, mark);
+    }
+    return this._held.get(room);
+  }
+};
+var ReadMark = class extends FeedStore {
+  constructor(_marks, _key) {
+    super(_marks.connection);
+    this._marks = _marks;
+    this._key = _key;
+    this.isSaving = false;
+    this._isUnsaved = false;
+    this._saveError = null;
   }
   async _follow(client, scope) {
-    const watch = client.table(this._name).watch(this._prefix, { timeout: Infinity });
+    const watch = client.table(TABLE).watch(this._key, { timeout: Infinity, [EXACT_KEY]: true });
     scope.onEnd(() => watch.close());
-    const rows = /* @__PURE__ */ new Map();
+    let current = null;
     try {
       for (var iter = __forAwait(watch.current()), more, temp, error; more = !(temp = await iter.next()).done; more = false) {
         const row = temp.value;
-        this._apply(row, rows);
+        if (row.key === this._key) current = row;
       }
     } catch (temp) {
       error = [temp];
@@ -903,13 +978,12 @@ var TableStore = class extends FeedStore {
       }
     }
     if (scope.isEnded) return;
-    this._rows = rows;
+    this._setRow(current);
     this._setError(null);
     try {
       for (var iter2 = __forAwait(watch), more2, temp2, error2; more2 = !(temp2 = await iter2.next()).done; more2 = false) {
         const row = temp2.value;
-        this._apply(row, rows);
-        this._notifySoon();
+        if (row.key === this._key) this._setRow(row);
       }
     } catch (temp2) {
       error2 = [temp2];
@@ -922,82 +996,53 @@ var TableStore = class extends FeedStore {
       }
     }
   }
-  _apply(row, rows) {
-    if (row.deleted) rows.delete(row.key);
-    else if (rows.size < ROWS_MAX || rows.has(row.key)) rows.set(row.key, row);
-    else throw storeError("too_many_rows", `${this._name} has more than ${ROWS_MAX} rows: pass a longer prefix`);
+  _setRow(row) {
+    this._row = (row == null ? void 0 : row.deleted) ? null : row;
+    this._notifySoon();
+  }
+  /** Repeats what has failed. */
+  retry() {
+    if (this._error) this._restart();
+    if (this._saveError) {
+      this._saveError = null;
+      this.advance(this._local);
+    }
+  }
+  advance(mark) {
+    this._local = mark;
+    this._isUnsaved = true;
+    const { saving } = this._marks;
+    if (saving && !this.isSaving) void this._save(saving.client, saving.scope);
+    this._notify();
+  }
+  async _save(client, scope) {
+    this.isSaving = true;
+    const write = async () => {
+      const mark = this._local;
+      await client.table(TABLE).update(this._key, (row) => String(laterOf(row, mark)));
+      this._setSaveError(null);
+    };
+    while (this._isUnsaved) {
+      this._isUnsaved = false;
+      await keepTrying(scope, write, (error) => this._setSaveError(error));
+      await scope.sleep(SAVE_PAUSE_S);
+    }
+    this.isSaving = false;
+    if (!this._scope) this.onStop();
+  }
+  _setSaveError(error) {
+    this._saveError = error;
+    this._notifySoon();
   }
   _forget() {
-    this._rows = void 0;
+    this._row = void 0;
   }
   _makeSnapshot() {
     var _a, _b;
-    const rows = [...(_b = (_a = this._rows) == null ? void 0 : _a.values()) != null ? _b : []].sort((row, other) => row.key < other.key ? -1 : 1);
-    return { rows, isLoaded: !!this._rows, error: this._error, retry: this._retry };
-  }
-};
-
-// stores/read_marks.ts
-var TABLE = "last-read";
-var SAVE_PAUSE_S = 2;
-function laterOf(row, mark) {
-  if (row && /^\d+$/.test(row.text) && BigInt(row.text) > mark) return BigInt(row.text);
-  return mark;
-}
-var ReadMarks = class extends TableStore {
-  constructor(connection, user) {
-    const keyPrefix = `${escapeUser(user)}.`;
-    super(connection, TABLE, keyPrefix);
-    /** The marks of this page, which count before they are saved. */
-    this._local = /* @__PURE__ */ new Map();
-    this._unsavedRooms = /* @__PURE__ */ new Set();
-    this._savingRooms = /* @__PURE__ */ new Set();
-    this._saveErrors = /* @__PURE__ */ new Map();
-    this._keyPrefix = keyPrefix;
-  }
-  /** `scope` is that of the client, so that a mark is saved also after its room is closed. */
-  saveWith(client, scope) {
-    this._saving = { client, scope };
-  }
-  /** Undefined until the marks are loaded or refused. */
-  markOf(room) {
-    var _a;
-    const { rows, isLoaded, error } = this.getSnapshot();
-    const isRefused = error && isRefusal(error);
-    if (!isLoaded && !isRefused) return this._local.get(room);
-    const key = this._keyPrefix + room;
-    const row = rows.find((row2) => row2.key === key);
-    return laterOf(row, (_a = this._local.get(room)) != null ? _a : BigInt(0));
-  }
-  errorOf(room) {
-    var _a, _b;
-    return (_b = (_a = this.getSnapshot().error) != null ? _a : this._saveErrors.get(room)) != null ? _b : null;
-  }
-  /** Repeats what has failed for `room`. */
-  retry(room) {
-    if (this._error) this._restart();
-    if (this._saveErrors.delete(room)) this.advance(room, this._local.get(room));
-  }
-  advance(room, mark) {
-    this._local.set(room, mark);
-    this._unsavedRooms.add(room);
-    if (this._saving && !this._savingRooms.has(room)) void this._save(room, this._saving.client, this._saving.scope);
-  }
-  async _save(room, client, scope) {
-    this._savingRooms.add(room);
-    const write = async () => {
-      const mark = this._local.get(room);
-      await client.table(TABLE).update(this._keyPrefix + room, (row) => String(laterOf(row, mark)));
-      if (this._saveErrors.delete(room)) this._notifySoon();
-    };
-    while (this._unsavedRooms.delete(room)) {
-      await keepTrying(scope, write, (error) => {
-        this._saveErrors.set(room, error);
-        this._notifySoon();
-      });
-      await scope.sleep(SAVE_PAUSE_S);
-    }
-    this._savingRooms.delete(room);
+    const error = (_a = this._error) != null ? _a : this._saveError;
+    const isRefused = this._error && isRefusal(this._error);
+    if (this._row === void 0 && !isRefused) return { mark: this._local, error };
+    return { mark: laterOf(this._row, (_b = this._local) != null ? _b : BigInt(0)), error };
   }
 };
 
@@ -1075,6 +1120,8 @@ var RoomStore = class extends FeedStore {
     this._room = _room;
     this._outbox = _outbox;
     this._marks = _marks;
+    /** Whether `markRead` waits for the lines. */
+    this._isMarkDue = false;
     this._timeline = new Timeline();
     this._acknowledged = [];
     /** It stays after the room has loaded again, because lines that the user saw or awaited may be gone. */
@@ -1098,17 +1145,14 @@ var RoomStore = class extends FeedStore {
     };
     this._discard = (key) => this._queue.discard(key);
     this._markRead = () => {
-      var _a;
-      const ofOthers = this.getSnapshot().lines.filter((line) => line.author !== this._queue.user);
-      const newest = ofOthers.pop();
-      const timestamp = newest && this._timeline.timestampOf(newest.key);
-      if (!timestamp || timestamp <= ((_a = this._marks.markOf(this._room)) != null ? _a : 0)) return;
-      this._marks.advance(this._room, timestamp);
-      this._notify();
+      const { lines, isLoaded } = this.getSnapshot();
+      if (!isLoaded) this._isMarkDue = true;
+      else if (this._advanceMark(lines)) this._notify();
     };
     this._queue = _outbox.queueOf(_room);
   }
   _start(scope) {
+    this._readMark = this._marks.of(this._room);
     super._start(scope);
     const listener = {
       onChange: () => this._notifySoon(),
@@ -1118,12 +1162,13 @@ var RoomStore = class extends FeedStore {
     };
     this._queue.listeners.add(listener);
     scope.onEnd(() => this._queue.listeners.delete(listener));
-    scope.onEnd(this._marks.subscribe(() => this._loadUnread()));
+    scope.onEnd(this._readMark.subscribe(() => this._loadUnread()));
     this._outbox.drain(this._room);
   }
   _restart() {
+    if (!this._scope) return;
     this._gap = null;
-    this._marks.retry(this._room);
+    this._readMark.retry();
     super._restart();
   }
   _setError(error) {
@@ -1165,7 +1210,7 @@ var RoomStore = class extends FeedStore {
   }
   /** Unread lines are counted here, because a count at a node would cost a request for each new line. */
   _loadUnread() {
-    const mark = this._marks.markOf(this._room);
+    const { mark } = this._readMark.getSnapshot();
     if (mark !== void 0 && this._timeline.lacksUnread(this._queue.user, mark)) this._loadOlder();
     this._notifySoon();
   }
@@ -1185,10 +1230,21 @@ var RoomStore = class extends FeedStore {
     this._setError(null);
     this._loadUnread();
   }
+  /** Returns whether any of `lines` was unread. */
+  _advanceMark(lines) {
+    var _a;
+    const ofOthers = lines.filter((line) => line.author !== this._queue.user);
+    const newest = ofOthers.pop();
+    const timestamp = newest && this._timeline.timestampOf(newest.key);
+    if (!timestamp || timestamp <= ((_a = this._readMark.getSnapshot().mark) != null ? _a : 0)) return false;
+    this._readMark.advance(timestamp);
+    return true;
+  }
   _forget() {
     this._timeline = new Timeline();
     this._acknowledged = [];
     this._reading = void 0;
+    this._isMarkDue = false;
   }
   /** A line may come back before its acknowledgement, or before this tab finds it in the storage. */
   _notify() {
@@ -1199,6 +1255,10 @@ var RoomStore = class extends FeedStore {
     this._acknowledged = this._acknowledged.filter(
       ({ line, timestamp }) => !this._timeline.hasReached(timestamp) && !this._timeline.timestampOf(line.key)
     );
+    if (this._isMarkDue && this._reading) {
+      this._isMarkDue = false;
+      this._advanceMark(this._timeline.lines);
+    }
     super._notify();
   }
   _makeSnapshot() {
@@ -1211,18 +1271,95 @@ var RoomStore = class extends FeedStore {
       retry: this._retry
     };
     if (!this._scope) return __spreadValues({ lines: [], isLoaded: false, hasOlder: false, unread: 0, error: null }, actions);
-    const mark = this._marks.markOf(this._room);
+    const { mark, error: markError } = this._readMark.getSnapshot();
     return __spreadValues({
       lines: [...this._timeline.lines, ...this._acknowledged.map(({ line }) => line), ...this._queue.lines],
       isLoaded: !!this._reading,
       hasOlder: this._timeline.olderLinesMax > 0,
       unread: mark === void 0 ? 0 : this._timeline.countUnread(this._queue.user, mark),
-      error: (_c = (_b = (_a = this._error) != null ? _a : this._queue.error) != null ? _b : this._gap) != null ? _c : this._marks.errorOf(this._room)
+      error: (_c = (_b = (_a = this._error) != null ? _a : this._queue.error) != null ? _b : this._gap) != null ? _c : markError
     }, actions);
   }
 };
 
+// stores/table.ts
+var ROWS_MAX = 1e5;
+var TableStore = class extends FeedStore {
+  constructor(connection, _name, _prefix) {
+    super(connection);
+    this._name = _name;
+    this._prefix = _prefix;
+  }
+  async _follow(client, scope) {
+    const watch = client.table(this._name).watch(this._prefix, { timeout: Infinity });
+    scope.onEnd(() => watch.close());
+    const rows = /* @__PURE__ */ new Map();
+    try {
+      for (var iter = __forAwait(watch.current()), more, temp, error; more = !(temp = await iter.next()).done; more = false) {
+        const row = temp.value;
+        this._apply(row, rows);
+      }
+    } catch (temp) {
+      error = [temp];
+    } finally {
+      try {
+        more && (temp = iter.return) && await temp.call(iter);
+      } finally {
+        if (error)
+          throw error[0];
+      }
+    }
+    if (scope.isEnded) return;
+    this._rows = rows;
+    this._setError(null);
+    try {
+      for (var iter2 = __forAwait(watch), more2, temp2, error2; more2 = !(temp2 = await iter2.next()).done; more2 = false) {
+        const row = temp2.value;
+        this._apply(row, rows);
+        this._notifySoon();
+      }
+    } catch (temp2) {
+      error2 = [temp2];
+    } finally {
+      try {
+        more2 && (temp2 = iter2.return) && await temp2.call(iter2);
+      } finally {
+        if (error2)
+          throw error2[0];
+      }
+    }
+  }
+  _apply(row, rows) {
+    if (row.deleted) rows.delete(row.key);
+    else if (rows.size < ROWS_MAX || rows.has(row.key)) rows.set(row.key, row);
+    else throw storeError("too_many_rows", `${this._name} has more than ${ROWS_MAX} rows: pass a longer prefix`);
+  }
+  _forget() {
+    this._rows = void 0;
+  }
+  _makeSnapshot() {
+    var _a, _b;
+    const rows = [...(_b = (_a = this._rows) == null ? void 0 : _a.values()) != null ? _b : []].sort((row, other) => row.key < other.key ? -1 : 1);
+    return { rows, isLoaded: !!this._rows, error: this._error, retry: this._retry };
+  }
+};
+
 // stores/session.ts
+var doNothing = () => {
+};
+var NO_FEED = { error: null, retry: doNothing };
+var NO_ROOM = constantStore(__spreadProps(__spreadValues({}, NO_FEED), {
+  lines: [],
+  isLoaded: false,
+  hasOlder: false,
+  unread: 0,
+  send: () => false,
+  discard: doNothing,
+  loadOlder: doNothing,
+  markRead: doNothing
+}));
+var NO_PRESENCE = constantStore(__spreadProps(__spreadValues({}, NO_FEED), { users: [], count: 0 }));
+var NO_TABLE = constantStore(__spreadProps(__spreadValues({}, NO_FEED), { rows: [], isLoaded: false }));
 function createSession(connect, { servers, user, token, storage, platform }) {
   if (!user || typeof user !== "string") throw storeError("bad_request", "user must be the name of the signed-in user");
   if (typeof token !== "function") throw storeError("bad_request", "token must be a function that returns a token");
@@ -1243,7 +1380,7 @@ function createSession(connect, { servers, user, token, storage, platform }) {
   }
   function onClient(client, scope) {
     outbox.start(client, scope);
-    marks.saveWith(client, scope);
+    marks.saving = { client, scope };
   }
   function shared(name, make) {
     if (!stores.has(name)) {
@@ -1257,9 +1394,18 @@ function createSession(connect, { servers, user, token, storage, platform }) {
   }
   return {
     connection: () => connection,
-    room: (filter) => shared(`room ${filter}`, () => new RoomStore(connection, roomOfFilter(filter), outbox, marks)),
-    presence: (filter) => shared(`presence ${filter}`, () => new PresenceStore(connection, filter)),
-    table: (name, prefix = "") => shared(`table ${name} ${prefix}`, () => new TableStore(connection, name, prefix)),
+    room: (filter) => {
+      if (filter === null) return NO_ROOM;
+      return shared(`room ${filter}`, () => new RoomStore(connection, roomOfFilter(filter), outbox, marks));
+    },
+    presence: (filter) => {
+      if (filter === null) return NO_PRESENCE;
+      return shared(`presence ${filter}`, () => new PresenceStore(connection, filter));
+    },
+    table: (name, prefix = "") => {
+      if (name === null) return NO_TABLE;
+      return shared(`table ${name} ${prefix}`, () => new TableStore(connection, name, prefix));
+    },
     inbox: () => shared("inbox", () => new InboxStore(connection))
   };
 }

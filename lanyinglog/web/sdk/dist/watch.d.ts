@@ -16,6 +16,7 @@ export declare class Watch implements AsyncIterableIterator<Row> {
     private readonly _prefix;
     private readonly _timeout;
     private readonly _onReset?;
+    private readonly _isExact?;
     /** The last key and the seq of each page so far. Pages with the same seq are merged. */
     private _pages;
     private _eras;

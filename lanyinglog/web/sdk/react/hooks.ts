@@ -4,7 +4,7 @@ import type { ConnectionSnapshot, InboxSnapshot, PresenceSnapshot, RoomSnapshot 
 import type { Session, Store, TableSnapshot } from "../stores/index.js"
 import { SessionContext } from "./provider.js"
 
-function useStore<Snapshot>(select: (session: Session) => Store<Snapshot>, names: string[]): Snapshot {
+function useStore<Snapshot>(select: (session: Session) => Store<Snapshot>, names: (string | null)[]): Snapshot {
   const session = useContext(SessionContext)
   if (!session) throw new Error("the hooks of lanyinglog need a <LanyingProvider> above them")
   const store = useMemo(() => select(session), [session, ...names])
@@ -16,18 +16,18 @@ export function useConnection(): ConnectionSnapshot {
   return useStore((session) => session.connection(), [])
 }
 
-/** A room's lines. `filter` is like `room.7b.chat.*`, and its `*` stands for the author. */
-export function useRoom(filter: string): RoomSnapshot {
+/** A room's lines. `filter` is like `room.7b.chat.*`, and its `*` stands for the author. `null` skips the hook. */
+export function useRoom(filter: string | null): RoomSnapshot {
   return useStore((session) => session.room(filter), [filter])
 }
 
-/** The users who subscribe to `filter`, as `useRoom` does. */
-export function usePresence(filter: string): PresenceSnapshot {
+/** The users who subscribe to `filter`, as `useRoom` does. `null` skips the hook. */
+export function usePresence(filter: string | null): PresenceSnapshot {
   return useStore((session) => session.presence(filter), [filter])
 }
 
-/** The current rows of the table `name` whose keys begin with `prefix`. */
-export function useTable(name: string, prefix = ""): TableSnapshot {
+/** The current rows of the table `name` whose keys begin with `prefix`. A `name` of `null` skips the hook. */
+export function useTable(name: string | null, prefix = ""): TableSnapshot {
   return useStore((session) => session.table(name, prefix), [name, prefix])
 }
 

@@ -1,5 +1,5 @@
 /** Owns a session's client, lets only its user's tokens reach that client, and shows its state. */
-import type { Client, StateName } from "../client.js"
+import type { Client, NodeFailure, StateName } from "../client.js"
 import { type StoreError, asError, storeError } from "./errors.js"
 import type { Scope } from "./scope.js"
 import { LazyStore } from "./store.js"
@@ -11,7 +11,7 @@ export type TokenSource = () => string | null | Promise<string | null>
 export interface ConnectionSnapshot {
   /** The name of `client.state`. It is also `unauthorized` while the token function has no token of this user. */
   readonly state: StateName
-  /** The last failure of the token function, or of a node that the client still needs. */
+  /** The last failure of the token function, or of an attempt to connect. A lost connection changes only `state`. */
   readonly error: StoreError | null
   /** For all other calls. It is null at first, and on a server. */
   readonly client: Client | null
@@ -22,6 +22,7 @@ export class ConnectionStore extends LazyStore<ConnectionSnapshot> {
   connecting!: Promise<Client>
   private _client: Client | null = null
   private _connectError: StoreError | null = null
+  private _failedAttempt: NodeFailure | null = null
   private _tokenError: StoreError | null = null
   private _signedOut: StoreError | null = null
 
@@ -36,7 +37,7 @@ export class ConnectionStore extends LazyStore<ConnectionSnapshot> {
 
   protected _start(scope: Scope): void {
     scope.onEnd(() => {
-      this._client = this._connectError = this._tokenError = this._signedOut = null
+      this._client = this._connectError = this._failedAttempt = this._tokenError = this._signedOut = null
     })
     this.connecting = this._connect(() => this._fetchToken())
     this.connecting.then(
@@ -53,6 +54,11 @@ export class ConnectionStore extends LazyStore<ConnectionSnapshot> {
     if (scope.isEnded) return
     this._client = client
     client.onState(() => this._notifySoon())
+    client.onAttempts?.((failure) => {
+      if (scope.isEnded) return
+      this._failedAttempt = failure ?? null
+      this._notifySoon()
+    })
     this._onClient(client, scope)
     this._notifySoon()
   }
@@ -84,13 +90,21 @@ export class ConnectionStore extends LazyStore<ConnectionSnapshot> {
     return token
   }
 
+  private _failureOf(client: Client): NodeFailure | null {
+    const { name, cause } = client.state
+    // The client of an earlier release does not tell a failed attempt from a lost connection.
+    if (name === "unauthorized" || !client.onAttempts) return cause
+    return cause && this._failedAttempt
+  }
+
   protected _makeSnapshot(): ConnectionSnapshot {
     const client = this._client
     if (this._connectError) return { state: "closed", error: this._connectError, client }
     if (!client) return { state: "connecting", error: null, client }
     if (this._signedOut) return { state: "unauthorized", error: this._signedOut, client }
     const { name, cause } = client.state
-    const error = this._tokenError ?? (cause && storeError(cause.kind, cause.text))
+    const failure = this._failureOf(client)
+    const error = this._tokenError ?? (failure && storeError(failure.kind, failure.text))
     // The client takes a token function that keeps throwing for the end of a session. Here, null says that.
     if (name === "unauthorized" && cause?.kind === "no_token") return { state: "reconnecting", error, client }
     return { state: name, error, client }

@@ -1,5 +1,5 @@
 /**
- * How far the user has read each room, on any device. All rooms share one watch.
+ * How far the user has read each room, on any device. Each shown room watches its own row.
  *
  * A mark is the timestamp of the last line that was read. Unlike a seq, that keeps its meaning after a restore, and
  * when the room moves to another log.
@@ -7,81 +7,135 @@
 import type { Client, Row } from "../client.js"
 import type { ConnectionStore } from "./connection.js"
 import { type StoreError, isRefusal } from "./errors.js"
+import { FeedStore } from "./feed.js"
 import { keepTrying } from "./retries.js"
 import type { Scope } from "./scope.js"
-import { TableStore } from "./table.js"
 import { escapeUser } from "./users.js"
 
 const TABLE = "last-read"
 /** A busy room would otherwise cost a write for each line and reader. */
 const SAVE_PAUSE_S = 2
+/** Without it, the watch of room 7 would first load the marks of the rooms 70 to 79, and so on. */
+const EXACT_KEY = Symbol.for("exactKey")
+
+interface MarkSnapshot {
+  /** Undefined until the mark is loaded, refused or advanced. */
+  readonly mark: bigint | undefined
+  readonly error: StoreError | null
+}
 
 function laterOf(row: Row | null | undefined, mark: bigint): bigint {
   if (row && /^\d+$/.test(row.text) && BigInt(row.text) > mark) return BigInt(row.text)
   return mark
 }
 
-export class ReadMarks extends TableStore {
-  private readonly _keyPrefix: string
-  /** The marks of this page, which count before they are saved. */
-  private readonly _local = new Map<string, bigint>()
-  private readonly _unsavedRooms = new Set<string>()
-  private readonly _savingRooms = new Set<string>()
-  private readonly _saveErrors = new Map<string, StoreError>()
-  private _saving: { client: Client; scope: Scope } | undefined
-
-  constructor(connection: ConnectionStore, user: string) {
-    const keyPrefix = `${escapeUser(user)}.`
-    super(connection, TABLE, keyPrefix)
-    this._keyPrefix = keyPrefix
-  }
-
+/** Holds a room's mark only while the room is shown, or the mark is being saved. */
+export class ReadMarks {
   /** `scope` is that of the client, so that a mark is saved also after its room is closed. */
-  saveWith(client: Client, scope: Scope): void {
-    this._saving = { client, scope }
-  }
+  saving: { client: Client; scope: Scope } | undefined
+  private readonly _held = new Map<string, ReadMark>()
 
-  /** Undefined until the marks are loaded or refused. */
-  markOf(room: string): bigint | undefined {
-    const { rows, isLoaded, error } = this.getSnapshot()
-    const isRefused = error && isRefusal(error)
-    if (!isLoaded && !isRefused) return this._local.get(room)
-    const key = this._keyPrefix + room
-    const row = rows.find((row) => row.key === key)
-    return laterOf(row, this._local.get(room) ?? BigInt(0))
-  }
+  constructor(
+    readonly connection: ConnectionStore,
+    private readonly _user: string,
+  ) {}
 
-  errorOf(room: string): StoreError | null {
-    return this.getSnapshot().error ?? this._saveErrors.get(room) ?? null
-  }
-
-  /** Repeats what has failed for `room`. */
-  retry(room: string): void {
-    if (this._error) this._restart()
-    if (this._saveErrors.delete(room)) this.advance(room, this._local.get(room)!)
-  }
-
-  advance(room: string, mark: bigint): void {
-    this._local.set(room, mark)
-    this._unsavedRooms.add(room)
-    if (this._saving && !this._savingRooms.has(room)) void this._save(room, this._saving.client, this._saving.scope)
-  }
-
-  private async _save(room: string, client: Client, scope: Scope): Promise<void> {
-    this._savingRooms.add(room)
-    const write = async () => {
-      const mark = this._local.get(room)!
-      // A plain put of a device that was offline could move the mark back.
-      await client.table(TABLE).update(this._keyPrefix + room, (row) => String(laterOf(row, mark)))
-      if (this._saveErrors.delete(room)) this._notifySoon()
+  /** The caller must subscribe to it at once. */
+  of(room: string): ReadMark {
+    if (!this._held.has(room)) {
+      const mark = new ReadMark(this, `${escapeUser(this._user)}.${room}`)
+      mark.onStop = () => {
+        if (!mark.isSaving) this._held.delete(room)
+      }
+      this._held.set(room, mark)
     }
-    while (this._unsavedRooms.delete(room)) {
-      await keepTrying(scope, write, (error) => {
-        this._saveErrors.set(room, error)
-        this._notifySoon()
-      })
+    return this._held.get(room)!
+  }
+}
+
+export class ReadMark extends FeedStore<MarkSnapshot> {
+  isSaving = false
+  /** Undefined until it is loaded, and null if there is none. */
+  private _row: Row | null | undefined
+  /** The mark of this page, which counts before it is saved. */
+  private _local: bigint | undefined
+  private _isUnsaved = false
+  private _saveError: StoreError | null = null
+
+  constructor(
+    private readonly _marks: ReadMarks,
+    private readonly _key: string,
+  ) {
+    super(_marks.connection)
+  }
+
+  protected async _follow(client: Client, scope: Scope): Promise<void> {
+    const watch = client.table(TABLE).watch(this._key, { timeout: Infinity, [EXACT_KEY]: true })
+    scope.onEnd(() => watch.close())
+    let current: Row | null = null
+    for await (const row of watch.current()) {
+      if (row.key === this._key) current = row
+    }
+    if (scope.isEnded) return
+    this._setRow(current)
+    this._setError(null)
+    for await (const row of watch) {
+      if (row.key === this._key) this._setRow(row)
+    }
+  }
+
+  private _setRow(row: Row | null): void {
+    this._row = row?.deleted ? null : row
+    this._notifySoon()
+  }
+
+  /** Repeats what has failed. */
+  retry(): void {
+    if (this._error) this._restart()
+    if (this._saveError) {
+      this._saveError = null
+      this.advance(this._local!)
+    }
+  }
+
+  advance(mark: bigint): void {
+    this._local = mark
+    this._isUnsaved = true
+    const { saving } = this._marks
+    if (saving && !this.isSaving) void this._save(saving.client, saving.scope)
+    this._notify()
+  }
+
+  private async _save(client: Client, scope: Scope): Promise<void> {
+    this.isSaving = true
+    const write = async () => {
+      const mark = this._local!
+      // A plain put of a device that was offline could move the mark back.
+      await client.table(TABLE).update(this._key, (row) => String(laterOf(row, mark)))
+      this._setSaveError(null)
+    }
+    while (this._isUnsaved) {
+      this._isUnsaved = false
+      await keepTrying(scope, write, (error) => this._setSaveError(error))
       await scope.sleep(SAVE_PAUSE_S)
     }
-    this._savingRooms.delete(room)
+    this.isSaving = false
+    if (!this._scope) this.onStop()
+  }
+
+  private _setSaveError(error: StoreError | null): void {
+    this._saveError = error
+    this._notifySoon()
+  }
+
+  protected _forget(): void {
+    this._row = undefined
+  }
+
+  protected _makeSnapshot(): MarkSnapshot {
+    const error = this._error ?? this._saveError
+    const isRefused = this._error && isRefusal(this._error)
+    if (this._row === undefined && !isRefused) return { mark: this._local, error }
+    return { mark: laterOf(this._row, this._local ?? BigInt(0)), error }
   }
 }

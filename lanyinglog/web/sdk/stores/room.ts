@@ -8,7 +8,7 @@ import { type StoreError, isGap, storeError } from "./errors.js"
 import { type FeedSnapshot, FeedStore } from "./feed.js"
 import type { Line } from "./line.js"
 import type { Outbox } from "./outbox.js"
-import type { ReadMarks } from "./read_marks.js"
+import type { ReadMark, ReadMarks } from "./read_marks.js"
 import { keepTrying } from "./retries.js"
 import type { Scope } from "./scope.js"
 import { type QueueListener, type SendQueue, UNSENT_LINES_MAX } from "./send_queue.js"
@@ -30,7 +30,7 @@ export interface RoomSnapshot extends FeedSnapshot {
   /** Removes the failed or unknown line that has this `key`. */
   discard(key: string): void
   loadOlder(): void
-  /** Marks the shown lines as read, on all of the user's devices. */
+  /** Marks the shown lines as read, on all of the user's devices. Before `isLoaded`, it marks those that load. */
   markRead(): void
 }
 
@@ -42,6 +42,10 @@ interface Reading {
 
 export class RoomStore extends FeedStore<RoomSnapshot> {
   private readonly _queue: SendQueue
+  /** Exists once the store has started. */
+  private _readMark!: ReadMark
+  /** Whether `markRead` waits for the lines. */
+  private _isMarkDue = false
   private _timeline = new Timeline()
   private _acknowledged: { line: Line; timestamp: bigint }[] = []
   private _reading: Reading | undefined
@@ -59,6 +63,7 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
   }
 
   protected _start(scope: Scope): void {
+    this._readMark = this._marks.of(this._room)
     super._start(scope)
     const listener: QueueListener = {
       onChange: () => this._notifySoon(),
@@ -68,13 +73,14 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
     }
     this._queue.listeners.add(listener)
     scope.onEnd(() => this._queue.listeners.delete(listener))
-    scope.onEnd(this._marks.subscribe(() => this._loadUnread()))
+    scope.onEnd(this._readMark.subscribe(() => this._loadUnread()))
     this._outbox.drain(this._room)
   }
 
   protected _restart(): void {
+    if (!this._scope) return
     this._gap = null
-    this._marks.retry(this._room)
+    this._readMark.retry()
     super._restart()
   }
 
@@ -107,7 +113,7 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
 
   /** Unread lines are counted here, because a count at a node would cost a request for each new line. */
   private _loadUnread(): void {
-    const mark = this._marks.markOf(this._room)
+    const { mark } = this._readMark.getSnapshot()
     if (mark !== undefined && this._timeline.lacksUnread(this._queue.user, mark)) this._loadOlder()
     this._notifySoon()
   }
@@ -151,18 +157,26 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
   private readonly _discard = (key: string): void => this._queue.discard(key)
 
   private readonly _markRead = (): void => {
-    const ofOthers = this.getSnapshot().lines.filter((line) => line.author !== this._queue.user)
+    const { lines, isLoaded } = this.getSnapshot()
+    if (!isLoaded) this._isMarkDue = true
+    else if (this._advanceMark(lines)) this._notify()
+  }
+
+  /** Returns whether any of `lines` was unread. */
+  private _advanceMark(lines: readonly Line[]): boolean {
+    const ofOthers = lines.filter((line) => line.author !== this._queue.user)
     const newest = ofOthers.pop()
     const timestamp = newest && this._timeline.timestampOf(newest.key)
-    if (!timestamp || timestamp <= (this._marks.markOf(this._room) ?? 0)) return
-    this._marks.advance(this._room, timestamp)
-    this._notify()
+    if (!timestamp || timestamp <= (this._readMark.getSnapshot().mark ?? 0)) return false
+    this._readMark.advance(timestamp)
+    return true
   }
 
   protected _forget(): void {
     this._timeline = new Timeline()
     this._acknowledged = []
     this._reading = undefined
+    this._isMarkDue = false
   }
 
   /** A line may come back before its acknowledgement, or before this tab finds it in the storage. */
@@ -174,6 +188,10 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
     this._acknowledged = this._acknowledged.filter(
       ({ line, timestamp }) => !this._timeline.hasReached(timestamp) && !this._timeline.timestampOf(line.key),
     )
+    if (this._isMarkDue && this._reading) {
+      this._isMarkDue = false
+      this._advanceMark(this._timeline.lines)
+    }
     super._notify()
   }
 
@@ -187,13 +205,13 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
     }
     // The queue may be loaded already, but a server has not rendered it.
     if (!this._scope) return { lines: [], isLoaded: false, hasOlder: false, unread: 0, error: null, ...actions }
-    const mark = this._marks.markOf(this._room)
+    const { mark, error: markError } = this._readMark.getSnapshot()
     return {
       lines: [...this._timeline.lines, ...this._acknowledged.map(({ line }) => line), ...this._queue.lines],
       isLoaded: !!this._reading,
       hasOlder: this._timeline.olderLinesMax > 0,
       unread: mark === undefined ? 0 : this._timeline.countUnread(this._queue.user, mark),
-      error: this._error ?? this._queue.error ?? this._gap ?? this._marks.errorOf(this._room),
+      error: this._error ?? this._queue.error ?? this._gap ?? markError,
       ...actions,
     }
   }

@@ -9,7 +9,7 @@ import { ReadMarks } from "./read_marks.js"
 import { type RoomSnapshot, RoomStore } from "./room.js"
 import type { LineStorage } from "./saved_lines.js"
 import type { Scope } from "./scope.js"
-import type { LazyStore, Store } from "./store.js"
+import { type LazyStore, type Store, constantStore } from "./store.js"
 import { type TableSnapshot, TableStore } from "./table.js"
 import { roomOfFilter } from "./users.js"
 
@@ -25,16 +25,33 @@ export interface SessionOptions {
   platform?: ConnectOptions["platform"]
 }
 
+/** With `null` for its filter or name, a store stays empty, and neither connects nor loads. */
 export interface Session {
   connection(): Store<ConnectionSnapshot>
   /** `filter` is like `room.7b.chat.*`, and its `*` stands for the author. */
-  room(filter: string): Store<RoomSnapshot>
-  presence(filter: string): Store<PresenceSnapshot>
-  table(name: string, prefix?: string): Store<TableSnapshot>
+  room(filter: string | null): Store<RoomSnapshot>
+  presence(filter: string | null): Store<PresenceSnapshot>
+  table(name: string | null, prefix?: string): Store<TableSnapshot>
   inbox(): Store<InboxSnapshot>
 }
 
 type Connect = (servers: SessionOptions["servers"], options: ConnectOptions) => Promise<Client>
+
+const doNothing = () => {}
+const NO_FEED = { error: null, retry: doNothing }
+const NO_ROOM = constantStore<RoomSnapshot>({
+  ...NO_FEED,
+  lines: [],
+  isLoaded: false,
+  hasOlder: false,
+  unread: 0,
+  send: () => false,
+  discard: doNothing,
+  loadOlder: doNothing,
+  markRead: doNothing,
+})
+const NO_PRESENCE = constantStore<PresenceSnapshot>({ ...NO_FEED, users: [], count: 0 })
+const NO_TABLE = constantStore<TableSnapshot>({ ...NO_FEED, rows: [], isLoaded: false })
 
 /** `connect` is that of either build of the client. The client is open while any of the stores has a listener. */
 export function createSession(connect: Connect, { servers, user, token, storage, platform }: SessionOptions): Session {
@@ -61,7 +78,7 @@ export function createSession(connect: Connect, { servers, user, token, storage,
 
   function onClient(client: Client, scope: Scope): void {
     outbox.start(client, scope)
-    marks.saveWith(client, scope)
+    marks.saving = { client, scope }
   }
 
   function shared<Snapshot>(name: string, make: () => LazyStore<Snapshot>): Store<Snapshot> {
@@ -77,9 +94,18 @@ export function createSession(connect: Connect, { servers, user, token, storage,
 
   return {
     connection: () => connection,
-    room: (filter) => shared(`room ${filter}`, () => new RoomStore(connection, roomOfFilter(filter), outbox, marks)),
-    presence: (filter) => shared(`presence ${filter}`, () => new PresenceStore(connection, filter)),
-    table: (name, prefix = "") => shared(`table ${name} ${prefix}`, () => new TableStore(connection, name, prefix)),
+    room: (filter) => {
+      if (filter === null) return NO_ROOM
+      return shared(`room ${filter}`, () => new RoomStore(connection, roomOfFilter(filter), outbox, marks))
+    },
+    presence: (filter) => {
+      if (filter === null) return NO_PRESENCE
+      return shared(`presence ${filter}`, () => new PresenceStore(connection, filter))
+    },
+    table: (name, prefix = "") => {
+      if (name === null) return NO_TABLE
+      return shared(`table ${name} ${prefix}`, () => new TableStore(connection, name, prefix))
+    },
     inbox: () => shared("inbox", () => new InboxStore(connection)),
   }
 }

@@ -1,5 +1,6 @@
 /** What all stores share: they work only while they have listeners, and make one snapshot of many changes. */
 import { Scope } from "./scope.js"
+import { keepUnchanged } from "./snapshots.js"
 
 /** About two frames of a screen. */
 const COALESCE_MS = 30
@@ -7,10 +8,15 @@ const COALESCE_MS = 30
 export interface Store<Snapshot> {
   /** Calls `listener` after each new snapshot. Returns a function that removes it. */
   subscribe(listener: () => void): () => void
-  /** The same object until something changes. */
+  /** The same object until something changes. A new one keeps the parts that have not changed. */
   getSnapshot(): Snapshot
   /** The snapshot before anything is loaded, which a server and the hydrating page agree on. */
   getServerSnapshot(): Snapshot
+}
+
+/** A store that loads nothing, for `null` in place of a filter or a table. */
+export function constantStore<Snapshot>(snapshot: Snapshot): Store<Snapshot> {
+  return { subscribe: () => () => {}, getSnapshot: () => snapshot, getServerSnapshot: () => snapshot }
 }
 
 export abstract class LazyStore<Snapshot> implements Store<Snapshot> {
@@ -67,7 +73,9 @@ export abstract class LazyStore<Snapshot> implements Store<Snapshot> {
     clearTimeout(this._timer)
     this._timer = undefined
     if (!this._scope) return
-    this._snapshot = this._makeSnapshot()
+    const before = this.getSnapshot()
+    this._snapshot = keepUnchanged(before, this._makeSnapshot())
+    if (this._snapshot === before) return
     for (const listener of [...this._listeners]) {
       if (this._listeners.has(listener)) listener()
     }

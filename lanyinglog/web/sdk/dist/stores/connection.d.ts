@@ -8,7 +8,7 @@ export type TokenSource = () => string | null | Promise<string | null>;
 export interface ConnectionSnapshot {
     /** The name of `client.state`. It is also `unauthorized` while the token function has no token of this user. */
     readonly state: StateName;
-    /** The last failure of the token function, or of a node that the client still needs. */
+    /** The last failure of the token function, or of an attempt to connect. A lost connection changes only `state`. */
     readonly error: StoreError | null;
     /** For all other calls. It is null at first, and on a server. */
     readonly client: Client | null;
@@ -22,6 +22,7 @@ export declare class ConnectionStore extends LazyStore<ConnectionSnapshot> {
     connecting: Promise<Client>;
     private _client;
     private _connectError;
+    private _failedAttempt;
     private _tokenError;
     private _signedOut;
     constructor(_user: string, _token: TokenSource, _connect: (token: () => Promise<string>) => Promise<Client>, _onClient: (client: Client, scope: Scope) => void);
@@ -29,5 +30,6 @@ export declare class ConnectionStore extends LazyStore<ConnectionSnapshot> {
     private _adopt;
     /** To the client, an error here is an outage: it keeps its calls, and asks again later. */
     private _fetchToken;
+    private _failureOf;
     protected _makeSnapshot(): ConnectionSnapshot;
 }

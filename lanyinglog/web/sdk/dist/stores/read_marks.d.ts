@@ -1,5 +1,5 @@
 /**
- * How far the user has read each room, on any device. All rooms share one watch.
+ * How far the user has read each room, on any device. Each shown room watches its own row.
  *
  * A mark is the timestamp of the last line that was read. Unlike a seq, that keeps its meaning after a restore, and
  * when the room moves to another log.
@@ -7,24 +7,46 @@
 import type { Client } from "../client.js";
 import type { ConnectionStore } from "./connection.js";
 import { type StoreError } from "./errors.js";
+import { FeedStore } from "./feed.js";
 import type { Scope } from "./scope.js";
-import { TableStore } from "./table.js";
-export declare class ReadMarks extends TableStore {
-    private readonly _keyPrefix;
-    /** The marks of this page, which count before they are saved. */
-    private readonly _local;
-    private readonly _unsavedRooms;
-    private readonly _savingRooms;
-    private readonly _saveErrors;
-    private _saving;
-    constructor(connection: ConnectionStore, user: string);
-    /** `scope` is that of the client, so that a mark is saved also after its room is closed. */
-    saveWith(client: Client, scope: Scope): void;
-    /** Undefined until the marks are loaded or refused. */
-    markOf(room: string): bigint | undefined;
-    errorOf(room: string): StoreError | null;
-    /** Repeats what has failed for `room`. */
-    retry(room: string): void;
-    advance(room: string, mark: bigint): void;
-    private _save;
+interface MarkSnapshot {
+    /** Undefined until the mark is loaded, refused or advanced. */
+    readonly mark: bigint | undefined;
+    readonly error: StoreError | null;
 }
+/** Holds a room's mark only while the room is shown, or the mark is being saved. */
+export declare class ReadMarks {
+    readonly connection: ConnectionStore;
+    private readonly _user;
+    /** `scope` is that of the client, so that a mark is saved also after its room is closed. */
+    saving: {
+        client: Client;
+        scope: Scope;
+    } | undefined;
+    private readonly _held;
+    constructor(connection: ConnectionStore, _user: string);
+    /** The caller must subscribe to it at once. */
+    of(room: string): ReadMark;
+}
+export declare class ReadMark extends FeedStore<MarkSnapshot> {
+    private readonly _marks;
+    private readonly _key;
+    isSaving: boolean;
+    /** Undefined until it is loaded, and null if there is none. */
+    private _row;
+    /** The mark of this page, which counts before it is saved. */
+    private _local;
+    private _isUnsaved;
+    private _saveError;
+    constructor(_marks: ReadMarks, _key: string);
+    protected _follow(client: Client, scope: Scope): Promise<void>;
+    private _setRow;
+    /** Repeats what has failed. */
+    retry(): void;
+    advance(mark: bigint): void;
+    private _save;
+    private _setSaveError;
+    protected _forget(): void;
+    protected _makeSnapshot(): MarkSnapshot;
+}
+export {};

@@ -24,7 +24,7 @@ export interface RoomSnapshot extends FeedSnapshot {
     /** Removes the failed or unknown line that has this `key`. */
     discard(key: string): void;
     loadOlder(): void;
-    /** Marks the shown lines as read, on all of the user's devices. */
+    /** Marks the shown lines as read, on all of the user's devices. Before `isLoaded`, it marks those that load. */
     markRead(): void;
 }
 export declare class RoomStore extends FeedStore<RoomSnapshot> {
@@ -32,6 +32,10 @@ export declare class RoomStore extends FeedStore<RoomSnapshot> {
     private readonly _outbox;
     private readonly _marks;
     private readonly _queue;
+    /** Exists once the store has started. */
+    private _readMark;
+    /** Whether `markRead` waits for the lines. */
+    private _isMarkDue;
     private _timeline;
     private _acknowledged;
     private _reading;
@@ -49,6 +53,8 @@ export declare class RoomStore extends FeedStore<RoomSnapshot> {
     private readonly _send;
     private readonly _discard;
     private readonly _markRead;
+    /** Returns whether any of `lines` was unread. */
+    private _advanceMark;
     protected _forget(): void;
     /** A line may come back before its acknowledgement, or before this tab finds it in the storage. */
     protected _notify(): void;

@@ -5,7 +5,7 @@ import { type InboxSnapshot } from "./inbox.js";
 import { type PresenceSnapshot } from "./presence.js";
 import { type RoomSnapshot } from "./room.js";
 import type { LineStorage } from "./saved_lines.js";
-import type { Store } from "./store.js";
+import { type Store } from "./store.js";
 import { type TableSnapshot } from "./table.js";
 export interface SessionOptions {
     /** As for `connect`. */
@@ -18,12 +18,13 @@ export interface SessionOptions {
     /** In a mini program: `wx` or `uni`. */
     platform?: ConnectOptions["platform"];
 }
+/** With `null` for its filter or name, a store stays empty, and neither connects nor loads. */
 export interface Session {
     connection(): Store<ConnectionSnapshot>;
     /** `filter` is like `room.7b.chat.*`, and its `*` stands for the author. */
-    room(filter: string): Store<RoomSnapshot>;
-    presence(filter: string): Store<PresenceSnapshot>;
-    table(name: string, prefix?: string): Store<TableSnapshot>;
+    room(filter: string | null): Store<RoomSnapshot>;
+    presence(filter: string | null): Store<PresenceSnapshot>;
+    table(name: string | null, prefix?: string): Store<TableSnapshot>;
     inbox(): Store<InboxSnapshot>;
 }
 type Connect = (servers: SessionOptions["servers"], options: ConnectOptions) => Promise<Client>;

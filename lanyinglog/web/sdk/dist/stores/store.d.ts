@@ -3,11 +3,13 @@ import { Scope } from "./scope.js";
 export interface Store<Snapshot> {
     /** Calls `listener` after each new snapshot. Returns a function that removes it. */
     subscribe(listener: () => void): () => void;
-    /** The same object until something changes. */
+    /** The same object until something changes. A new one keeps the parts that have not changed. */
     getSnapshot(): Snapshot;
     /** The snapshot before anything is loaded, which a server and the hydrating page agree on. */
     getServerSnapshot(): Snapshot;
 }
+/** A store that loads nothing, for `null` in place of a filter or a table. */
+export declare function constantStore<Snapshot>(snapshot: Snapshot): Store<Snapshot>;
 export declare abstract class LazyStore<Snapshot> implements Store<Snapshot> {
     onStop: () => void;
     /** Exists while the store works. */

@@ -1,0 +1,1 @@
+export declare function digest(data: Uint8Array): Uint8Array;
