@@ -86,7 +86,8 @@ LARGE_CALLS = {
 
 @pytest.mark.parametrize("small_call", CALLS.values(), ids=CALLS)
 @pytest.mark.parametrize("large_call", LARGE_CALLS.values(), ids=LARGE_CALLS)
-async def test_no_large_call_of_its_client_overtakes_a_small_one(large_call, small_call, nodes, autojump_clock):
+@pytest.mark.parametrize("parts", [3, 100], ids=["few", "more than there are slots"])
+async def test_no_large_call_of_its_client_overtakes_a_small_one(parts, large_call, small_call, nodes, autojump_clock):
     answer_operations(nodes)
     answer_at_once = nodes.answer
     uplinks = defaultdict(trio.StrictFIFOLock)
@@ -103,11 +104,12 @@ async def test_no_large_call_of_its_client_overtakes_a_small_one(large_call, sma
 
     nodes.answer = answer_after_upload
     async with lanyinglog.connect(nodes.addresses) as client, trio.open_nursery() as imports:
-        for _ in range(3):
+        for _ in range(parts):
             imports.start_soon(import_part)
         await trio.sleep(0.1)
         await small_call(client)
         assert not stored
+        imports.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("cancelled_at", [0.0005, 0.001, 0.0015, 0.002, 0.003])

@@ -44,7 +44,9 @@ const cases = {
     await client.publishOnce("first", [["orders", "tea"]])
     let ended = 0
     const part = () => randomBytes(900_000)
-    for (const _ of range(4)) client.publishOnce("import", [["import", part()]]).then(() => ended++, () => {}) // prettier-ignore
+    const calls = range(4).map(() => client.publishOnce("import", [["import", part()]]))
+    calls.push(...range(40).map(() => client.publishLater("import", part(), { delay: 60 }))) // more than there are slots
+    for (const call of calls) call.then(() => ended++, () => {}) // prettier-ignore
     await client.publishOnce("second", [["orders", "tea"]]) // by now the large ones have been hashed and sent
     await client.publishOnce("third", [["orders", "tea"]])
     return ended

@@ -1,9 +1,9 @@
 """The connections that a client's calls share. Each call takes a slot of one, and waits in line if none is free.
 
 A node's backpressure stops a whole connection, and a large frame holds up all behind it. So a connection carries one
-`Traffic` at a time. One that is unused may carry any. Connections open as they are needed, in the client's tasks, so
-that no caller's timeout wastes a handshake for which others wait. A connection that is *retired* gets no new calls, and
-closes with its last one.
+`Traffic` at a time. One that is unused may carry any, unless calls of its own kind are in line. Connections open as
+they are needed, in the client's tasks, so that no caller's timeout wastes a handshake for which others wait. A
+connection that is *retired* gets no new calls, and closes with its last one.
 """
 
 from __future__ import annotations
@@ -225,7 +225,7 @@ class CallPool:
         """An open connection with a free slot, if there is one. The oldest come first, so that the others expire."""
         usable = [shared for shared in self._connections if self._is_usable(shared)]
         carrying = [shared for shared in usable if shared.traffic is traffic]
-        unused = [shared for shared in usable if shared.is_unused]
+        unused = [shared for shared in usable if shared.is_unused and shared.traffic not in self._lines]
         for shared in carrying + unused:
             if shared.calls >= traffic.slots(shared.welcome):
                 continue

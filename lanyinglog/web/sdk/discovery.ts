@@ -74,6 +74,8 @@ export class Servers {
   /** The connections of all subscriptions. */
   readonly pool: Pool = new Pool(this, false)
   private readonly _leaderPool: Pool = new Pool(this, true)
+  /** A large request would hold up all behind it. Apps have too few sockets to keep those apart. */
+  private readonly _largePool: Pool = IS_MINI ? this._leaderPool : new Pool(this, true)
   private readonly _spares = new Spares((suspect, wanted) => {
     this.tokens.expire()
     return this._search(suspect._toLeader, suspect._maySpan, wanted, suspect)
@@ -412,10 +414,11 @@ export class Servers {
     const deadline = now() + timeout
     const waits = () => now() < deadline && wanted()
     const slots = kind === Kind.publish ? PUBLISH_SLOTS : 1
-    const isLarge = !IS_MINI && !!body?.some((part) => part.length > SMALL_BYTES_MAX)
+    const isLarge = !IS_MINI && body?.some((part) => part.length > SMALL_BYTES_MAX)
+    const pool = isLarge ? this._largePool : this._leaderPool
     let outcome: Outcome = "definite"
     for (const backoff = this.backoff(true); ; await backoff.wait()) {
-      const conn = await this._leaderPool.acquire(waits, undefined, slots, isLarge).catch((error) => {
+      const conn = await pool.acquire(waits, undefined, slots).catch((error) => {
         throw new LanyingError(error.code, error.message, outcome)
       })
       if (!conn) throw this.unavailable(timeout, outcome)
@@ -436,13 +439,13 @@ export class Servers {
         if (isRefusal(error)) throw error // it holds for every attempt
         const { code, message, outcome: reported } = error as LanyingError
         if (reported === "unknown") outcome = reported
-        if (!isPermanent(error)) this._leaderPool.retire(conn, error)
+        if (!isPermanent(error)) pool.retire(conn, error)
         else if (kind === Kind.publish && outcome === "unknown" && code !== "wrong_log")
           throw outcomeUnknown(`rejected, but an earlier attempt may be stored: ${message}`)
         if (isPermanent(error) || (outcome === "unknown" ? ONCE.includes(header.verb!) : code === "storage_full"))
           throw error
       } finally {
-        this._leaderPool.release(conn, 0, slots)
+        pool.release(conn, 0, slots)
       }
     }
   }

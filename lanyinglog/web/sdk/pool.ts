@@ -3,8 +3,7 @@
  *
  * A user takes a slot of a connection, and waits in line if none is free. Connections open one at a time as they are
  * needed, and close with their last user, or `LINGER_S` later if they lead to the leader. A user that fails at a node
- * retires its connections: they get no new users, and the others are not disturbed. A large request holds up all behind
- * it, so a connection carries only large ones or only small ones at a time.
+ * retires its connections: they get no new users, and the others are not disturbed.
  */
 import { Kind, type NodeConnection, now } from "./connection.js"
 import { unavailable } from "./errors.js"
@@ -17,7 +16,6 @@ const REQUESTS_MAX = 4
 export const PUBLISH_SLOTS = 1 / 16
 /** A request with a longer body is large. */
 export const SMALL_BYTES_MAX = 16 << 10
-/** For large requests, and as many for small ones. */
 const LEADER_CONNECTIONS_MAX = 8
 const LINGER_S = 10
 /** How often waiting users are checked. */
@@ -34,7 +32,6 @@ interface Usage {
   users: number
   free: number
   isRetired: boolean
-  carriesLarge?: boolean
   releasedAt: number
 }
 type Waiter = [
@@ -43,7 +40,6 @@ type Waiter = [
   reject: (error: unknown) => void,
   newerThan: number,
   slots: number,
-  isLarge: boolean,
 ]
 
 export class Pool {
@@ -65,9 +61,9 @@ export class Pool {
    * Takes a slot, which must be released. Returns null if `wanted` turns false first. Throws as `Servers.open` does.
    * The connection's `_tokenNumber` is above `newerThan`.
    */
-  acquire(wanted: () => boolean, newerThan = -1, slots = 1, isLarge = false): Promise<NodeConnection | null> {
+  acquire(wanted: () => boolean, newerThan = -1, slots = 1): Promise<NodeConnection | null> {
     return new Promise((resolve, reject) => {
-      this._waiters.add([wanted, resolve, reject, newerThan, slots, isLarge])
+      this._waiters.add([wanted, resolve, reject, newerThan, slots])
       this._serve()
     })
   }
@@ -101,29 +97,19 @@ export class Pool {
     // The newest connection comes first, because it has the newest token.
     for (const [conn, usage] of [...this._usage].reverse())
       for (const waiter of this._waiters) {
-        const [wanted, resolve, , newerThan, slots, isLarge] = waiter
+        const [wanted, resolve, , newerThan, slots] = waiter
         if (!conn.isOpen || conn._isSilent || usage.free < slots || usage.isRetired) break
         if (conn._tokenNumber <= newerThan) continue
-        if (!IS_MINI && usage.users && usage.carriesLarge !== isLarge) continue
         this._waiters.delete(waiter)
         if (wanted()) {
-          if (!IS_MINI) usage.carriesLarge = isLarge
           usage.users++
           usage.free -= slots
           resolve(conn)
         } else resolve(null)
       }
-    if (!this._isOpening && this._waiters.size && this._mayGrow && !this._awaitsSpare) void this._open()
+    const mayOpen = !this._isOpening && !(this._toLeader && this._usage.size >= LEADER_CONNECTIONS_MAX)
+    if (mayOpen && this._waiters.size && !this._awaitsSpare) void this._open()
     this._scheduleCheck()
-  }
-
-  /** Whether a waiting user may have another connection. Apps have too few sockets to keep large requests apart. */
-  private get _mayGrow(): boolean {
-    if (!this._toLeader || this._usage.size < LEADER_CONNECTIONS_MAX) return true
-    if (IS_MINI) return false
-    const large = [...this._usage.values()].filter((usage) => usage.carriesLarge).length
-    const small = this._usage.size - large
-    return [...this._waiters].some(([, , , , , isLarge]) => (isLarge ? large : small) < LEADER_CONNECTIONS_MAX)
   }
 
   private get _awaitsSpare(): boolean {

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 44e65be598261151 */
+/* lanyinglog, Apache-2.0, sources 44237a6201ebfd29 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -63,6 +63,8 @@ export declare class Servers {
     /** The connections of all subscriptions. */
     readonly pool: Pool;
     private readonly _leaderPool;
+    /** A large request would hold up all behind it. Apps have too few sockets to keep those apart. */
+    private readonly _largePool;
     private readonly _spares;
     private readonly _leader;
     private readonly _anyNode;

@@ -3,8 +3,7 @@
  *
  * A user takes a slot of a connection, and waits in line if none is free. Connections open one at a time as they are
  * needed, and close with their last user, or `LINGER_S` later if they lead to the leader. A user that fails at a node
- * retires its connections: they get no new users, and the others are not disturbed. A large request holds up all behind
- * it, so a connection carries only large ones or only small ones at a time.
+ * retires its connections: they get no new users, and the others are not disturbed.
  */
 import { type NodeConnection } from "./connection.js";
 import { type NodeFailure } from "./failure.js";
@@ -33,14 +32,12 @@ export declare class Pool {
      * Takes a slot, which must be released. Returns null if `wanted` turns false first. Throws as `Servers.open` does.
      * The connection's `_tokenNumber` is above `newerThan`.
      */
-    acquire(wanted: () => boolean, newerThan?: number, slots?: number, isLarge?: boolean): Promise<NodeConnection | null>;
+    acquire(wanted: () => boolean, newerThan?: number, slots?: number): Promise<NodeConnection | null>;
     /** Gives a slot back. That of the subscription `request` is free only when the node has confirmed its end. */
     release(conn: NodeConnection, request?: number, slots?: number): void;
     /** Sends new users to another node than that of `conn`, if there is one. */
     retire({ address, isOpen, _isSilent }: NodeConnection, error: unknown): void;
     private _serve;
-    /** Whether a waiting user may have another connection. Apps have too few sockets to keep large requests apart. */
-    private get _mayGrow();
     private get _awaitsSpare();
     private _closesAt;
     private _scheduleCheck;

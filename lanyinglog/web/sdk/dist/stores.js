@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 44e65be598261151 */
+/* lanyinglog, Apache-2.0, sources 44237a6201ebfd29 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
