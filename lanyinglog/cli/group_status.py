@@ -47,7 +47,7 @@ def print_group(row: dict[str, Any], form: str) -> None:
     output.print_table([group_cells(row)], columns, droppable=("mode", "filters"))
     output.note(_options(row["options"]))
     if row["missed"]:
-        removed = f"retention removed up to {row['missed']:,} messages before the group was done with them"
+        removed = f"retention or a full list of dead letters removed up to {row['missed']:,} unprocessed messages"
         output.note(f"{removed}; that includes other topics, so it may have lost fewer, or none")
     if row["workers"]:
         _print_workers(row)

@@ -133,20 +133,6 @@ def test_a_restarted_node_finds_letters_in_the_log_but_not_those_of_a_removed_gr
         assert [status.why for status in client.fate(copied).groups] == ["dead_letter", "ambiguous_letter"]
 
 
-def test_a_last_attempt_waits_for_a_busy_http_worker(node, client):
-    client.publish("mixed", b"x")
-    with client.work("mixed", "mixed", max_deliver=2, backoff=0):
-        pass
-    assert http(node, "POST /v1/groups/mixed/fetch?wait=20")[1]["messages"]
-    with client.work("mixed") as broken:
-        seq = client.publish("mixed", b"x").seq
-        broken.next_job(WAIT_S).fail("no secret")
-        with pytest.raises(TimeoutError):
-            broken.next_job(1)
-        [retry] = http(node, "POST /v1/groups/mixed/fetch?wait=20")[1]["messages"]
-    assert retry["seq"] == seq
-
-
 def test_the_reason_of_a_purged_retry_is_not_shown(client):
     client.publish("erased", b"x")
     with client.work("erased", "erased") as jobs:

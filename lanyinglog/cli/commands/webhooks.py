@@ -147,7 +147,7 @@ def info(name: str, client: Client, form: str) -> None:
         output.note(f"see its dead letters with: {_in_each_log('dlq list', described)}")
     if described.missed:
         output.note(MISSED_NOTE)
-        lost = f"retention removed up to {described.missed:,} messages before it was done with them"
+        lost = f"retention or a full list of dead letters removed up to {described.missed:,} undelivered messages"
         output.note(f"{lost}; when you have dealt with that: {_in_each_log('group clear-missed', described)}")
 
 

@@ -223,7 +223,7 @@ groups:
         expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_missed_messages{group!~"webhook[.].+|push[.]clock|push[.]wakeups|push[.]webhook-test", group!="*users"}[2m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "Retention has removed up to {{ $value }} messages that the group {{ $labels.group }} still needed"
+          summary: "Retention or a full list of dead letters has removed up to {{ $value }} messages that the group {{ $labels.group }} still needed"
           description: "The count includes other topics. Keep a worker connected, or raise the limits. lanyinglog group clear-missed ends this alert."
 
   - name: lanyinglog-push
@@ -233,7 +233,7 @@ groups:
         expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_missed_messages{group=~"webhook[.].+"}[2m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "Retention has removed up to {{ $value }} messages that {{ $labels.group }} had not delivered"
+          summary: "Retention or a full list of dead letters has removed up to {{ $value }} messages that {{ $labels.group }} had not delivered"
           description: "The count includes other topics. Tell the receiver's owner. lanyinglog group clear-missed ends this alert."
       - alert: LanyinglogPushProblem
         expr: max by (cluster, kind, name) (lanyinglog_push_problem) == 1

@@ -33,7 +33,8 @@ def _metrics(census: Census) -> Iterator[Metric]:
     yield gauges("group_retrying_messages", "Failed messages that wait for redelivery.", "group", by_group("failed"))
     text = "Dead letters that were neither redriven nor dropped."
     yield gauges("group_dead_letters", text, "group", by_group("letters"))
-    text = "An upper bound of the messages that retention took, until `group clear-missed`. Includes other topics."
+    text = "An upper bound of the messages that retention or a full list of dead letters took, until"
+    text += " `group clear-missed`. Includes other topics."
     yield gauges("group_missed_messages", text, "group", by_group("missed"))
     text = "Workers that are connected and not silent. HTTP workers count only during a request."
     yield gauges("group_members", text, "group", by_group("members"))

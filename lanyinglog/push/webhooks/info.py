@@ -52,7 +52,7 @@ class WebhookInfo:
     retrying: int
     letters: int
     missed: int
-    """An upper bound on the messages that retention took from it. It includes those of other topics."""
+    """An upper bound on the messages that retention or a full list of dead letters took, also of other topics."""
     delivered: int
     """Since it was added. The remaining figures are those of the last hour, and a few seconds old."""
     counts: Mapping[str, int]

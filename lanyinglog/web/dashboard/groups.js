@@ -95,7 +95,7 @@ function groupRows(one) {
   const isIdle = code === "nothing_new" && one.letters > 0
   const isEstimate = one.behind > 0 && !one.behind_exact
   const why = make("td", { className: one.stuck ? "left soft mark" : "left soft", colSpan: 7 }, paused ? t`paused` : isIdle ? t`all other messages are acknowledged` : (one.stuck ?? explanation))
-  if (one.missed) why.append(t`; retention removed up to ${whole.format(one.missed)} unprocessed messages, counting those of other topics`)
+  if (one.missed) why.append(t`; retention or a full list of dead letters removed up to ${whole.format(one.missed)} unprocessed messages, counting those of other topics`)
   if (paused) why.append(keep(`pause ${groupName(one)}`, () => action(t`Resume`, one, () => operate(one, "group_pause", { paused: false }), "group resume")))
   return [
     make(

@@ -56,7 +56,7 @@ function webhookRows(one) {
   const row = make("tr", {}, make("td", {}, one.name), ...counts, ...outcomeCells(one))
   const rows = [row]
   if (!["nothing_new", "working"].includes(one.why)) rows.push(noteRow(7, one.needs_attention ? "soft mark" : "soft", one.words))
-  if (one.missed) rows.push(noteRow(7, "soft mark", t`retention removed up to ${whole.format(one.missed)} undelivered messages, counting those of other topics`))
+  if (one.missed) rows.push(noteRow(7, "soft mark", t`retention or a full list of dead letters removed up to ${whole.format(one.missed)} undelivered messages, counting those of other topics`))
   const limits = [one.concurrency && t`${one.concurrency} at a time`, one.rate && t`${one.rate} a second`].filter(Boolean)
   if (limits.length) rows.push(noteRow(7, "soft", t`at most ${limits.join(", ")}`))
   if (one.retrying && one.why !== "paused") {
