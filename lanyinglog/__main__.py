@@ -13,10 +13,10 @@ def main(*, in_checkout: bool = False) -> None:
         from lanyinglog.cli import checkout
 
         checkout.ensure(["-m", "lanyinglog", *sys.argv[1:]])
-    from lanyinglog.cli import importing
+    from lanyinglog.cli import gc_freeze
 
-    importing.own_process()
-    with importing.uncollected():
+    gc_freeze.own_process()
+    with gc_freeze.uncollected():
         from lanyinglog.cli import program
 
     signal.signal(signal.SIGINT, handler)

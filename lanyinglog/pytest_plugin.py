@@ -88,7 +88,7 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
     from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE, TLS_VARIABLES
     from lanyinglog.cli.local.isolation import real_addresses
     from lanyinglog.cli.local.temporary import temporary_cluster
-    from lanyinglog.client.reopening import redirected
+    from lanyinglog.client.threads.reopening import redirected
 
     global _has_redirected
     options = _options(request)

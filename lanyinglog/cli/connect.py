@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from lanyinglog.cli import importing, output, tls_options
+from lanyinglog.cli import gc_freeze, tls_options
 from lanyinglog.cli.options import Decorator, applies, client_options, stacked
+from lanyinglog.cli.terminal import output
 from lanyinglog.client.network.failures import FailureKind, NodeFailure
 from lanyinglog.errors import Rewound, Unavailable, UnknownLog
 from lanyinglog.format.routes import MAIN, Routes
@@ -40,7 +41,7 @@ def connect(
     With ``log``, it is bound to that log.
     """
     if "lanyinglog.sync" not in sys.modules:  # a command may connect many times
-        with importing.uncollected():
+        with gc_freeze.uncollected():
             import_module("lanyinglog.sync")
     from lanyinglog import sync
 

@@ -10,9 +10,9 @@ from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Literal
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client
 from lanyinglog.cli.options import command_here
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadRequest, Trimmed
 from lanyinglog.format.dead_letters import LetterFilter
 from lanyinglog.format.groups import DEAD

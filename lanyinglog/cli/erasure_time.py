@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from lanyinglog.cli import output
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import LanyingError, UnsupportedVersion
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport, archive_reports
 from lanyinglog.format.json_lines import utc_time

@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import log_option, with_client
 from lanyinglog.cli.options import stacked
+from lanyinglog.cli.terminal import output
 from lanyinglog.format.groups import format_backoff
 
 _COLUMNS = ("group", "mode", "filters", "members", "held", "behind", "failed", "letters", "why")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from lanyinglog.cli.output import warn
+from lanyinglog.cli.terminal.output import warn
 from lanyinglog.errors import ConfigError
 from lanyinglog.process.parsers import parse_log_format
 from lanyinglog.pusher.settings import LOG_FORMAT_VARIABLE

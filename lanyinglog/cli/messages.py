@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output, stdio
+from lanyinglog.cli.terminal import output, stdio
 from lanyinglog.errors import BadBatch, ConfigError
 from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX, Message
 from lanyinglog.format.json_lines import to_line, to_parts

@@ -24,8 +24,8 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from lanyinglog.cli.output import command, exit_code, print_error, warn
-from lanyinglog.cli.stdio import OutputLost
+from lanyinglog.cli.terminal.output import command, exit_code, print_error, warn
+from lanyinglog.cli.terminal.stdio import OutputLost
 from lanyinglog.errors import ConfigError, LanyingError, Outcome, Unavailable
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_addresses

@@ -16,8 +16,9 @@ import click
 from click.core import ParameterSource
 
 import lanyinglog
-from lanyinglog.cli import importing, output, stdio, tls_options
+from lanyinglog.cli import gc_freeze, tls_options
 from lanyinglog.cli.options import Command, Decorator, format_option, option
+from lanyinglog.cli.terminal import output, stdio
 from lanyinglog.platforms import IS_POSIX, require_posix
 from lanyinglog.process.settings import ENVIRONMENT_PREFIX
 
@@ -104,7 +105,7 @@ class Program(click.Group):
         if cmd_name in POSIX_ONLY and not IS_POSIX:
             return _refusing(cmd_name)
         module, _, attribute = COMMANDS[cmd_name][0].partition(":")
-        with importing.uncollected():
+        with gc_freeze.uncollected():
             command = getattr(import_module(f"lanyinglog.cli.commands.{module}"), attribute)
         assert isinstance(command, click.Command)
         return command

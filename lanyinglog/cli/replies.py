@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
-from lanyinglog.cli import output
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadRequest, BadTopic
 from lanyinglog.format.content import RESPONSE_TOPIC
 

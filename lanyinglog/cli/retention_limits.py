@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client
-from lanyinglog.cli.units import counted, parse_age, parse_count, parse_size, shown_age, shown_size
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.units import counted, parse_age, parse_count, parse_size, shown_age, shown_size
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.limits import RETENTION_BOUNDS
 

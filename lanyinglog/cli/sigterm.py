@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
-from lanyinglog.cli import output
+from lanyinglog.cli.terminal import output
 
 
 @contextmanager

@@ -19,9 +19,9 @@ from lanyinglog.cli.connect import advice_for
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import ClusterDirectory
 from lanyinglog.cli.local.edges import edges_of
-from lanyinglog.client.calls import ask_each
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import NodeFailure
+from lanyinglog.client.requests.calls import ask_each
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.edge_table import NOT_REPORTING, absent_edge

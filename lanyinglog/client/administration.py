@@ -9,10 +9,10 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from lanyinglog.client import calls, operations
 from lanyinglog.client.fate import fate_of_seq, job_page, newest_fates
 from lanyinglog.client.groups import BackoffSchedule, group_options, seek_target
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.requests import calls, operations
 from lanyinglog.format.fate import FATES_LIMIT, JOBS_LIMIT, Fate, Fates, JobPage
 from lanyinglog.format.groups import check_group
 from lanyinglog.format.results import TopicStat

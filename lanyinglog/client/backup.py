@@ -6,11 +6,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from lanyinglog.client.calls import ask_each
 from lanyinglog.client.network.connection import Channel, NodeConnection
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.watcher import Watcher
+from lanyinglog.client.requests.calls import ask_each
 from lanyinglog.errors import BadRequest, ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
 from lanyinglog.net.address import Address
 from lanyinglog.tasks.racing import race

@@ -9,11 +9,11 @@ from datetime import datetime
 from hashlib import sha256
 from typing import NamedTuple
 
-from lanyinglog.client import calls, operations
 from lanyinglog.client.consumer.cursor import nanoseconds
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Later
+from lanyinglog.client.requests import calls, operations
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_batch, encode_identity, encoded_with_owner

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 import anyio.lowlevel
 
-from lanyinglog.client.threads import native_lock
+from lanyinglog.client.threads.native import native_lock
 from lanyinglog.errors import NotSent
 
 FOREIGN = "a client belongs to the event loop in which it was opened: create another, or use lanyinglog.sync"

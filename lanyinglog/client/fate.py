@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from lanyinglog.client import calls, operations
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.requests import calls, operations
 from lanyinglog.errors import BadRequest, UnsupportedVersion
 from lanyinglog.format.fate import FATE_KEY_BYTES_MAX, JOBS_LIMIT_MAX, Fate, Fates, JobPage, JobStatus
 from lanyinglog.format.routes import MAIN, AmbiguousLog, Routes, in_words

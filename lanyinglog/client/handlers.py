@@ -22,8 +22,8 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.handler_errors import check_has_run
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.client.handler_threads import handler_threads
-from lanyinglog.client.portal import BorrowedLoop
+from lanyinglog.client.threads.handler_threads import handler_threads
+from lanyinglog.client.threads.portal import BorrowedLoop
 from lanyinglog.client.transaction import Transaction
 from lanyinglog.errors import BadRequest
 

@@ -15,7 +15,7 @@ from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.link_quality import FRAME_BYTES
-from lanyinglog.client.pipelined_reads import PipelinedReads
+from lanyinglog.client.requests.pipelined_reads import PipelinedReads
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Rewound
 from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_MAX, PAGE_MESSAGES_MAX, PageEnd, only_log

@@ -10,11 +10,11 @@ from typing import Any
 
 import anyio
 
-from lanyinglog.client.calls import ask_each, ask_node
 from lanyinglog.client.network.connection import Channel
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.pool import Traffic
+from lanyinglog.client.requests.calls import ask_each, ask_node
 from lanyinglog.errors import BadRequest, Unavailable, UnsupportedVersion
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import covers

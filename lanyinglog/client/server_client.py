@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import cast
 
-from lanyinglog.client import calls
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
@@ -14,6 +13,7 @@ from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.client.producer.batching import BatchItem
 from lanyinglog.client.producer.standalone import StandaloneBatch, batch_once, repeatable_runs
+from lanyinglog.client.requests import calls
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import Routes
 

@@ -10,9 +10,9 @@ from functools import partial
 
 import anyio
 
-from lanyinglog.client.calls import ask_at
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.requests.calls import ask_at
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnsupportedVersion

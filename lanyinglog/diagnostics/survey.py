@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
-from lanyinglog.client.calls import ask_each, ask_node
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import NodeFailure
 from lanyinglog.client.network.multiplexer import Multiplexer
+from lanyinglog.client.requests.calls import ask_each, ask_node
 from lanyinglog.diagnostics.checks import Finding, findings
 from lanyinglog.diagnostics.edge_checks import edge_findings
 from lanyinglog.diagnostics.edge_table import EDGE_ROLE, merge_edges

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from datetime import date, time
 from typing import Any, TypeVar
 
-from lanyinglog.format.model_decoding import decode_model
-from lanyinglog.format.models import Model, is_model, to_builtins
+from lanyinglog.models.decoding import decode_model
+from lanyinglog.models.encoding import Model, is_model, to_builtins
 
 CONTENT_TYPE = "content-type"
 TEXT, JSON = "text/plain; charset=utf-8", "application/json"

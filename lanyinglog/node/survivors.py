@@ -12,9 +12,9 @@ from typing import NamedTuple, cast
 
 import trio
 
-from lanyinglog.client.calls import heard_peers
 from lanyinglog.client.network.connection import NodeConnection, ask_status
 from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.requests.calls import heard_peers
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.quorum import NEW_DIRECTORY
 from lanyinglog.diagnostics.reports import StatusReport

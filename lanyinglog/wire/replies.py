@@ -60,7 +60,7 @@ class Welcome(WireMessage):
 
     ``seed`` is 32 random bytes in hex, for a client that has no source of its own and names the feature ``seed``.
 
-    ``joint`` invites joint batches (`client.joint`). A client with a quota is not invited, because the parts of a
+    ``joint`` invites joint batches (`producer.joint`). A client with a quota is not invited, because the parts of a
     refused one would be charged twice.
     """
 

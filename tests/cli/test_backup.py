@@ -17,9 +17,10 @@ from support.cli_process import Cluster, run
 from support.ports import free_port
 
 import lanyinglog
-from lanyinglog.cli import backup_sources, survey
+from lanyinglog.cli import survey
 from lanyinglog.cli.commands import backup
 from lanyinglog.cli.local.directory import create_cluster, open_cluster
+from lanyinglog.cli.recovery import backup_sources
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store import layout

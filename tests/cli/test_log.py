@@ -10,7 +10,7 @@ from support.cli_process import Cluster, run
 
 import lanyinglog
 from lanyinglog.cli.erasure_time import ERASURE_S, erasure_of
-from lanyinglog.cli.units import parse_age, parse_count, parse_size
+from lanyinglog.cli.terminal.units import parse_age, parse_count, parse_size
 from lanyinglog.errors import ConfigError
 from lanyinglog.limits import RETENTION_BOUNDS
 from lanyinglog.log import indexer

@@ -17,8 +17,9 @@ from support.cli_process import Cluster, run
 
 import lanyinglog
 import lanyinglog.sync
-from lanyinglog.cli import output, program
-from lanyinglog.cli.terminal_table import shortened, table_lines
+from lanyinglog.cli import program
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.terminal_table import shortened, table_lines
 
 CONTROLS = "\x1b]0;x\x07\x9b2J\u202e"
 

@@ -22,10 +22,11 @@ from suite.receivers import WebhookReceiver
 from support.waiting import until
 
 from lanyinglog.archive import source
-from lanyinglog.cli import backup_sources, program, survey, tls_options
+from lanyinglog.cli import program, survey, tls_options
 from lanyinglog.cli.commands import archive
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.edges import edges_of
+from lanyinglog.cli.recovery import backup_sources
 from lanyinglog.client.network.connection import NodeConnection
 
 PATIENT_S = 60

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from lanyinglog.cli import output
-from lanyinglog.cli.status_table import DROPPABLE
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.status_table import DROPPABLE
 from lanyinglog.diagnostics.node_table import COLUMNS, with_lag
 from lanyinglog.diagnostics.quorum import has_quorum, remarks
 from lanyinglog.raft import status as raft_status

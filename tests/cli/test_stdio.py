@@ -16,7 +16,7 @@ import pytest
 from support.cli_process import Cluster, Result, run
 from support.ports import free_port
 
-from lanyinglog.cli import stdio
+from lanyinglog.cli.terminal import stdio
 
 PROGRAM = f"{sys.executable} -m lanyinglog"
 

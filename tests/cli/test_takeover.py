@@ -10,11 +10,11 @@ import pytest
 from session.harness import batch
 from support.cli_process import run
 
-from lanyinglog.cli import takeover
 from lanyinglog.cli.commands.doctor import accept_two_sites
 from lanyinglog.cli.commands.takeover import _as_owner, _check
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.processes import claim
+from lanyinglog.cli.recovery import takeover
 from lanyinglog.diagnostics.checks import check_quorum, check_zones
 from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.reports import node_row

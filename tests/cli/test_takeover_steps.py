@@ -10,8 +10,9 @@ import pytest
 from cli.sites import Sites
 from support.waiting import until
 
-from lanyinglog.cli import output, takeover
 from lanyinglog.cli.commands import takeover as command
+from lanyinglog.cli.recovery import takeover
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import LanyingError
 
 TOPICS = {"main": "orders", "quotes": "q.eur"}

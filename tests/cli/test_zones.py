@@ -10,7 +10,7 @@ from support.cli_process import Dev, run
 from support.ports import free_port
 
 import lanyinglog.sync
-from lanyinglog.cli import keyboard
+from lanyinglog.cli.terminal import keyboard
 
 
 def test_a_cluster_in_three_zones_takes_messages_while_one_is_dead() -> None:

@@ -12,7 +12,7 @@ import pytest
 from client.loopback import PATIENT
 
 import lanyinglog.sync
-from lanyinglog.client import portal
+from lanyinglog.client.threads import portal
 from lanyinglog.errors import NotSent, OutcomeUnknown, Unavailable
 
 

@@ -8,9 +8,9 @@ import anyio
 import pytest
 import trio.testing
 
-from lanyinglog.client import calls
-from lanyinglog.client.calls import ask, cluster_status
 from lanyinglog.client.network.discovery import Servers
+from lanyinglog.client.requests import calls
+from lanyinglog.client.requests.calls import ask, cluster_status
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.results import TopicStat

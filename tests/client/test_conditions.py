@@ -16,7 +16,8 @@ from support.client.worker_cluster import DOCS, anyio_backend, cluster, kill_lea
 import lanyinglog
 import lanyinglog.sync
 from lanyinglog import Condition
-from lanyinglog.client import conditions, joint
+from lanyinglog.client import conditions
+from lanyinglog.client.producer import joint
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.errors import BadRequest, BadTopic, Conflict, UnsupportedVersion, UnverifiableCondition
 from lanyinglog.format.conditions import decode_conditions

@@ -5,9 +5,9 @@ import trio
 import trio.lowlevel
 
 from lanyinglog.archive.source import LogSource
-from lanyinglog.client.calls import ask_each
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.node_table import FailedServers
+from lanyinglog.client.requests.calls import ask_each
 from lanyinglog.client.timing import Timing
 from lanyinglog.net.address import Address
 

@@ -16,9 +16,9 @@ from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.client.joint import JointPart
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.link_quality import Link
+from lanyinglog.client.producer.joint import JointPart
 from lanyinglog.client.timing import Timing
 from lanyinglog.client.transaction import PendingTransaction, Transaction
 from lanyinglog.errors import BadRequest, Lost, StorageFull, Unavailable

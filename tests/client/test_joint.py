@@ -6,8 +6,8 @@ import os
 
 import pytest
 
-from lanyinglog.client import joint
 from lanyinglog.client.consumer.transaction_queue import TransactionQueue
+from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_batch
 from lanyinglog.client.producer.overlap import JointOverlap
 from lanyinglog.client.producer.pipeline import Pipeline

@@ -12,7 +12,7 @@ from lanyinglog import NotSent
 from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.redirection import running_temporary, running_test, sharing
-from lanyinglog.client.reopening import redirected
+from lanyinglog.client.threads.reopening import redirected
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from contextvars import ContextVar
 import anyio
 import pytest
 
-from lanyinglog.client.portal import LoopThread
-from lanyinglog.client.runners import IDLE_RUNNERS_MAX
+from lanyinglog.client.threads.portal import LoopThread
+from lanyinglog.client.threads.runners import IDLE_RUNNERS_MAX
 
 USER = ContextVar("user", default=None)
 

@@ -21,11 +21,12 @@ from support.ports import dead_address
 
 import lanyinglog
 import lanyinglog.sync
-from lanyinglog.client import blocking, portal, runners
+from lanyinglog.client import blocking
 from lanyinglog.client import client as twin
 from lanyinglog.client.consumer import subscription
 from lanyinglog.client.producer import accumulator, pipeline, publisher
 from lanyinglog.client.producer import sender as sender_module
+from lanyinglog.client.threads import portal, runners
 from lanyinglog.errors import (
     BadTopic,
     ConfigError,

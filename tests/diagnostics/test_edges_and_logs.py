@@ -4,7 +4,8 @@ import pytest
 from support.edge_reports import edge_row
 
 import lanyinglog
-from lanyinglog.cli import status_table, survey
+from lanyinglog.cli import survey
+from lanyinglog.cli.terminal import status_table
 from lanyinglog.diagnostics.edge_checks import edge_findings
 from lanyinglog.diagnostics.edge_table import merge_edges
 from lanyinglog.diagnostics.log_checks import log_findings

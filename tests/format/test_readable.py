@@ -14,7 +14,7 @@ from support.prerequisites import needs
 import lanyinglog
 from lanyinglog import topic_token
 from lanyinglog.access.rights import Rights, Token
-from lanyinglog.cli.terminal_table import table_lines
+from lanyinglog.cli.terminal.terminal_table import table_lines
 from lanyinglog.errors import BadTopic, Forbidden
 from lanyinglog.format.readable import exact_spellings, readable, spelling_in
 from lanyinglog.format.topics import check_filter, check_topic

@@ -9,7 +9,7 @@ import pytest
 import trio
 from support.log.single_node import MESSAGE, publish, with_log
 
-from lanyinglog.cli.backup_contents import finish_trim, replay
+from lanyinglog.cli.recovery.backup_contents import finish_trim, replay
 from lanyinglog.errors import BadRequest, Trimmed
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.log import applier

@@ -45,7 +45,8 @@ with lanyinglog.sync.connect(os.environ["LANYINGLOG_SERVER"], tls=tls, backend=b
 """
 IN_ONE_PROCESS = """
 import json, sys
-from lanyinglog.cli import program, stdio
+from lanyinglog.cli import program
+from lanyinglog.cli.terminal import stdio
 stdio.prepare()
 for words in json.load(sys.stdin):
     print(f"\\0{program.run(words)}\\0", end="", flush=True)

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
-from lanyinglog.client import joint
 from lanyinglog.client.consumer.transaction_queue import TransactionQueue
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.client.producer import sequencer
+from lanyinglog.client.producer import joint, sequencer
 from lanyinglog.errors import Conflict, LanyingError, UnverifiableCondition
 from lanyinglog.format.batch import BatchView, parse_batch, without_conditions
 from lanyinglog.format.conditions import Condition, Refusal

@@ -1,6 +1,6 @@
 """An application that sells a small stock by increments, in batches and in transactions.
 
-Its bank makes transfers with conditional puts. Calls come in bursts, so that many are joined (`client.joint`).
+Its bank makes transfers with conditional puts. Calls come in bursts, so that many are joined (`client.producer.joint`).
 
 It also reads the stock after each job and message, at whichever node its client has chosen for reads.
 """
@@ -13,11 +13,10 @@ from contextlib import suppress
 import trio
 
 import lanyinglog
-from lanyinglog.client import joint
 from lanyinglog.client.consumer import transaction_queue
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.client.producer import sequencer
+from lanyinglog.client.producer import joint, sequencer
 from lanyinglog.client.transaction import AtomicWrite
 from lanyinglog.errors import Conflict, LanyingError, Trimmed
 from lanyinglog.format.conditions import Condition

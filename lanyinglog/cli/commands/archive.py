@@ -27,8 +27,7 @@ from lanyinglog.archive.object_store import DirectoryStore, ObjectStore
 from lanyinglog.archive.replaying import Progress, Rebuilt
 from lanyinglog.archive.retrying_store import RetryingStore
 from lanyinglog.archive.s3 import BucketStore
-from lanyinglog.cli import doubts, output, tls_options
-from lanyinglog.cli.backup_contents import finish_trim, replay
+from lanyinglog.cli import tls_options
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.options import (
     Command,
@@ -40,7 +39,10 @@ from lanyinglog.cli.options import (
     stacked,
     timeout_option,
 )
-from lanyinglog.cli.units import spelt_age
+from lanyinglog.cli.recovery.backup_contents import finish_trim, replay
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.units import spelt_age
+from lanyinglog.cli.warnings import confirmation
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.archive_report import Schedule
 from lanyinglog.format.json_lines import utc_time
@@ -86,11 +88,11 @@ def _is_typed(name: str) -> bool:
     return click.get_current_context().get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
 
 
-def _doubt_short_keep(keep: float | None, base_every: float) -> None:
+def _confirm_short_keep(keep: float | None, base_every: float) -> None:
     """6m is meant as months far more often than as minutes."""
     if keep is not None and keep < min(base_every, 3_600):
-        doubt = f"--keep is {spelt_age(math.ceil(keep))}, which deletes nearly all that precedes the newest base"
-        doubts.confirm_or_warn(f"{doubt}. Six months are 180d", form="auto")
+        concern = f"--keep is {spelt_age(math.ceil(keep))}, which deletes nearly all that precedes the newest base"
+        confirmation.confirm_or_warn(f"{concern}. Six months are 180d", form="auto")
 
 
 def _parse_keep(text: str) -> float:
@@ -161,7 +163,7 @@ def run(
     configure_logging(log_format)
     context = ArchiveContext(store, Schedule(every, base_every, keep), timeout_s if once else math.inf)
     if not yes:
-        _doubt_short_keep(keep, base_every)
+        _confirm_short_keep(keep, base_every)
     run_archiver(context, servers, tls, skip, once=once)
 
 

@@ -8,10 +8,11 @@ from typing import Any, BinaryIO
 
 import click
 
-from lanyinglog.cli import doubts, output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
-from lanyinglog.cli.user_slips import slips_in_users
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.warnings import confirmation
+from lanyinglog.cli.warnings.user_mistakes import mistakes_in_users
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX, UserList, parse_user_list
 
@@ -71,8 +72,8 @@ def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source
     listed = _listed(form=form, **source)
     if not (users := listed.users):
         raise ConfigError("give users, or --file")
-    for slip in slips_in_users(source["users"]):
-        (doubts.confirm_or_warn if replace and not yes else output.warn)(slip, form=form)
+    for mistake in mistakes_in_users(source["users"]):
+        (confirmation.confirm_or_warn if replace and not yes else output.warn)(mistake, form=form)
     if replace and listed.guess and not yes:
         stays = Counter(user in users for user, _ in _members(client, name))
         listed.check_replaces(stays.total(), stays[True])
@@ -90,8 +91,8 @@ def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source
 def remove(name: str, yes: bool, client: Client, form: str, **source: Any) -> None:
     """Remove users from AUDIENCE. Without users or --file, remove the whole audience."""
     if users := _listed(form=form, **source).users:
-        for slip in slips_in_users(source["users"]):
-            output.warn(slip, form=form)
+        for mistake in mistakes_in_users(source["users"]):
+            output.warn(mistake, form=form)
         count = client.audiences.remove(name, list(users))
     else:
         client.audiences.check_exists(name)

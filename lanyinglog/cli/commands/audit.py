@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Connect, log_option, with_connect
 from lanyinglog.cli.options import Command, Count, parse_time, parsed_by
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.per_log import MAIN
 

@@ -13,10 +13,6 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from lanyinglog.cli import output
-from lanyinglog.cli.backing_up import BackupPlan, take_all, take_one
-from lanyinglog.cli.backup_contents import print_raw_summary, print_summary
-from lanyinglog.cli.backup_sources import FromData, FromDirectory, FromRaw, Source, Streamed, Taken
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.options import (
     Command,
@@ -27,6 +23,10 @@ from lanyinglog.cli.options import (
     option,
     warn_if_typed,
 )
+from lanyinglog.cli.recovery.backing_up import BackupPlan, take_all, take_one
+from lanyinglog.cli.recovery.backup_contents import print_raw_summary, print_summary
+from lanyinglog.cli.recovery.backup_sources import FromData, FromDirectory, FromRaw, Source, Streamed, Taken
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import (
     ConfigError,
 )

@@ -11,11 +11,12 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import doubts, output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.notification_options import content_options, notification_fields
-from lanyinglog.cli.notification_slips import slips_in_content
 from lanyinglog.cli.options import Command, Count, Seconds, parse_later_time
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.warnings import confirmation
+from lanyinglog.cli.warnings.notification_mistakes import mistakes_in_content
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownAudience
 from lanyinglog.format.notifications import Notification
 from lanyinglog.push.audiences import ALL
@@ -78,7 +79,7 @@ def send(
         title, send_it = audience, client.broadcasts.send_all
         with suppress(BadRequest, Forbidden, UnknownAudience):  # a title is rarely the name of an audience
             client.audiences.check_exists(title or "")
-            doubts.confirm_or_warn(
+            confirmation.confirm_or_warn(
                 f"with --all, {title!r} is the title and not the audience: all users get it", form=form
             )
     elif audience is None:
@@ -91,10 +92,10 @@ def send(
         raise ConfigError("give either TITLE or --variant, or else --template or --silent")
     if options["trial"] is not None and len(variants) < 2:
         raise ConfigError("--trial needs at least two --variant")
-    slips = slips_in_content(client, options)
+    mistakes = mistakes_in_content(client, options)
     id = send_it(variants or title or "", at=begins, **notification_fields(options))
-    for slip in slips:
-        output.warn(slip, form=form)
+    for mistake in mistakes:
+        output.warn(mistake, form=form)
     done = f"started broadcast {id}"
     if begins is not None:
         done = f"scheduled broadcast {id} for {begins.astimezone():%Y-%m-%d %H:%M:%S %z}"

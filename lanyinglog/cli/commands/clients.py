@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import Unavailable
 
 _FILTERS_SHOWN = 8

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from lanyinglog.cli import output, status_table, survey, tls_options
+from lanyinglog.cli import survey, tls_options
 from lanyinglog.cli.commands.status import status
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.local import processes
@@ -31,6 +31,7 @@ from lanyinglog.cli.local.edges import edges_of, set_edge_count, start_edges, wa
 from lanyinglog.cli.local.options import edges_option, pusher_option, size_options, web_origins_option
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.options import Command, directory_option, format_option, timeout_option
+from lanyinglog.cli.terminal import output, status_table
 from lanyinglog.diagnostics.reports import EdgeRow, NodeRow
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import names

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.options import Command, Count
+from lanyinglog.cli.terminal import output
 from lanyinglog.format.delayed import CancelOutcome, check_delayed_id
 from lanyinglog.format.json_lines import utc_time
 

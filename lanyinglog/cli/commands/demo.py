@@ -17,13 +17,14 @@ from pathlib import Path
 import click
 
 import lanyinglog
-from lanyinglog.cli import output, survey
+from lanyinglog.cli import survey
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.cluster import open_or_create, wait_until_up
 from lanyinglog.cli.local.directory import ClusterDirectory
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.processes import ended_by_signals, spawn_tied
 from lanyinglog.cli.options import Command, Count, option, timeout_option
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import Unavailable
 from lanyinglog.format.batch import Message
 from lanyinglog.sync import Client, Subscription

@@ -18,8 +18,7 @@ from typing import Any, NoReturn
 
 import click
 
-from lanyinglog.cli import output, status_table, survey
-from lanyinglog.cli.keyboard import typed
+from lanyinglog.cli import survey
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.cluster import edge_notes, idle_members, mqtt_addresses, open_or_create, wait_until_up
 from lanyinglog.cli.local.directory import ClusterDirectory, ProcessError, exclusive
@@ -29,8 +28,10 @@ from lanyinglog.cli.local.processes import LocalProcess, ended_by_signals, spawn
 from lanyinglog.cli.local.pusher import ConsolePushes, LocalPusher
 from lanyinglog.cli.local.zones import parse_distance, zone_settings, zones_of
 from lanyinglog.cli.options import Command, Count, directory_option, format_option, option, timeout_option
-from lanyinglog.cli.stdio import raise_if_reader_gone
-from lanyinglog.cli.terminal_table import table_lines
+from lanyinglog.cli.terminal import output, status_table
+from lanyinglog.cli.terminal.keyboard import typed
+from lanyinglog.cli.terminal.stdio import raise_if_reader_gone
+from lanyinglog.cli.terminal.terminal_table import table_lines
 from lanyinglog.diagnostics.node_table import columns
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.net.address import PAGES_PORT_OFFSET

@@ -13,9 +13,9 @@ from typing import IO, Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.notifications.device_lists import DeviceList
 from lanyinglog.push.notifications.explanations import count_of

@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client
 from lanyinglog.cli.dead_letters import Action, PendingLetters
 from lanyinglog.cli.group_status import of_group, print_group
 from lanyinglog.cli.options import Command, Count, Decorator, parsed_by, stacked
-from lanyinglog.cli.terminal_table import CUT_MARK, shortened, width_left
-from lanyinglog.cli.units import counted
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.terminal_table import CUT_MARK, shortened, width_left
+from lanyinglog.cli.terminal.units import counted
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.dead_letters import SEQS_AT_ONCE_MAX, LetterFilter, pattern_of, reason_in
 from lanyinglog.format.groups import DEAD_TIME, DEAD_TRACE

@@ -9,10 +9,10 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.local.processes import claim, end_with_parent
 from lanyinglog.cli.options import Command, option
 from lanyinglog.cli.server_options import limit_option, limits_of, open_network_option, public_port_options
+from lanyinglog.cli.terminal import output
 from lanyinglog.edge.settings import load_edge_config
 from lanyinglog.node.settings import VARIABLES
 from lanyinglog.process.settings import refuse_misspelt

@@ -6,13 +6,13 @@ import time
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.commands.fate import list_jobs
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.group_status import group_cells, group_columns, of_group, print_group
 from lanyinglog.cli.options import Command
-from lanyinglog.cli.output import MISSED_NOTE
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.output import MISSED_NOTE
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.routes import MAIN
 from lanyinglog.text.values import parse_time

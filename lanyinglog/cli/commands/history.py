@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import click
 
-from lanyinglog.cli import output, spelling
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.messages import message_writer
 from lanyinglog.cli.options import Command, Count, Seq
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.history import COUNT_LIMIT, COUNT_MAX, PAGE_MESSAGES, PAGE_MESSAGES_MAX
 
@@ -28,7 +29,7 @@ def history(filters: tuple[str, ...], limit: int, before: str | None, client: Cl
 
     To go further back, give the seq of the first one as --before.
     """
-    spelling.check_topics(client, *filters)
+    escaped_names.check_topics(client, *filters)
     page = client.history(filters, limit=limit, before=before)
     messages = page.messages
     while page.more and len(messages) < limit:  # a page ends early at its limit of bytes or of work
@@ -70,7 +71,7 @@ def count(filters: tuple[str, ...], after: tuple[int, ...], limit: int, client: 
         raise ConfigError(f"give --after once, or once for each of the {len(filters)} filters")
     if len(set(filters)) < len(filters):
         raise ConfigError("a filter is given twice")
-    spelling.check_topics(client, *filters)
+    escaped_names.check_topics(client, *filters)
     seqs = dict(zip(filters, (after or (0,)) * len(filters), strict=False))
     counts = client.count_many(seqs, limit=limit)
     rows = [{"filter": one, "after": seqs[one], "count": counts[one]} for one in filters]

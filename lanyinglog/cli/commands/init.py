@@ -11,9 +11,9 @@ import click
 from click.core import ParameterSource
 
 from lanyinglog.access.certificates import METRICS_ONLY
-from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import ClusterDirectory, LocalNode
 from lanyinglog.cli.options import Command, Count, directory_option, format_option, option
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import CLIENT_PORT
 from lanyinglog.net.tls.context import REPLACE_CA

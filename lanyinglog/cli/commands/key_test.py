@@ -15,9 +15,9 @@ import click
 from lanyinglog.access.certificates import MARK, RULE, is_rule, rule_for, rule_for_anyone
 from lanyinglog.access.memberships import ListedRooms
 from lanyinglog.access.rights import ALL, ANYONE, Rights, Token
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Connect, with_connect
 from lanyinglog.cli.options import Command
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadToken, ConfigError, Forbidden
 from lanyinglog.format.rooms import ROOMS_TABLE, check_user, removal
 from lanyinglog.format.tables import check_table, encode_key

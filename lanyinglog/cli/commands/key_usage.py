@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, command_here
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.owners import ANYONE, SharedRows, token_owner
 from lanyinglog.format.rooms import check_user

@@ -13,12 +13,13 @@ import click
 
 from lanyinglog.access.certificates import MARK, OTHERS, PUSHER_HOST, is_rule
 from lanyinglog.access.rights import ANYONE, Verifier
-from lanyinglog.cli import output, tls_options
+from lanyinglog.cli import tls_options
 from lanyinglog.cli.commands.key_test import may
 from lanyinglog.cli.commands.key_usage import free, usage
 from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
 from lanyinglog.cli.options import Command, Decorator, command_here, parsed_by, stacked, warn_if_typed
-from lanyinglog.cli.units import parse_age, parse_size
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.units import parse_age, parse_size
 from lanyinglog.errors import BadRequest, BadToken, ConfigError, UnsupportedVersion
 from lanyinglog.format.key_fields import QUOTAS, ROOM_KINDS, TABLE_RIGHTS
 from lanyinglog.format.rooms import ROOM, ROOMS_TABLE, check_role, check_user, unknown_placeholder

@@ -10,17 +10,18 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import doubts, output, spelling
 from lanyinglog.cli.connect import Client, Connect, log_option, names_of, with_client, with_connect
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.options import Command, Count, Decorator, option, stacked
 from lanyinglog.cli.retention_limits import limits_in, warn_if_never_reached
-from lanyinglog.cli.units import (
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.units import (
     counted,
     shown_age,
     shown_size,
     spelt_age,
 )
+from lanyinglog.cli.warnings import confirmation, escaped_names
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError
 from lanyinglog.format.json_lines import utc_time
@@ -74,7 +75,7 @@ def set_limits(connect: Connect, form: str, log: str | None, yes: bool, **limits
         names = names_of(client, log)
         if not yes and (count := sum(_count_discarded(client.log(name), changes) for name in names)):
             age = f", and keeps messages for {spelt_age(age_s)}" if (age_s := changes.get("age_s")) else ""
-            doubts.confirm_or_warn(f"this permanently deletes about {counted(count, 'message')}{age}", form=form)
+            confirmation.confirm_or_warn(f"this permanently deletes about {counted(count, 'message')}{age}", form=form)
         for name in names:
             _print(client.log(name).set_retention(**changes), form)
         warn_if_never_reached(client, changes.get("bytes"), form)
@@ -117,7 +118,7 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
     if not stats:
         output.note(f"lanyinglog: no topic with messages matches {filter}")
         try:
-            spelling.check_topics(client, filter)
+            escaped_names.check_topics(client, filter)
         except BadTopic as error:  # scripts purge what may be gone already, and must not fail
             output.warn(error.message, form=form)
     elif not yes:
@@ -185,7 +186,7 @@ def topics(filter_: str, limit: int | None, client: Client, form: str) -> None:
     """List the topics that match FILTER, sorted by name, with message count, size and last seq."""
     stats = client.topics(filter_, limit=limit and limit + 1)
     if not stats:
-        spelling.check_topics(client, filter_)
+        escaped_names.check_topics(client, filter_)
     as_text = output.local_time if output.is_table(form) else utc_time
     rows = [stat.as_dict() | {"last_time": as_text(stat.last_timestamp)} for stat in stats[:limit]]
     empty = "no topics yet" if filter_ == ">" else f"no topic matches {filter_}"

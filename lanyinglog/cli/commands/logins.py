@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
 from lanyinglog.cli.options import Command, command_here
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.logins import COSTS, PASSWORD_BYTES_MAX, encode_password, parse_password_file
 from lanyinglog.format.rooms import check_user

@@ -10,12 +10,12 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.commands.log import log
 from lanyinglog.cli.connect import Client, connect, with_client
 from lanyinglog.cli.options import Command, Count, client_options, command_here
 from lanyinglog.cli.retention_limits import limits_in, shown_limits, warn_if_never_reached
-from lanyinglog.cli.units import shown_size
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.units import shown_size
 from lanyinglog.errors import Unavailable, UnknownLog
 from lanyinglog.format.routes import LOGS_MAX, MAIN
 from lanyinglog.limits import MEMBERS_MAX

@@ -20,7 +20,7 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output, survey
+from lanyinglog.cli import survey
 from lanyinglog.cli.commands.cluster import cluster
 from lanyinglog.cli.connect import Client, connect, log_option, names_of
 from lanyinglog.cli.local import processes
@@ -28,6 +28,7 @@ from lanyinglog.cli.local.cluster import refuse_taken_ports, warn_before_start
 from lanyinglog.cli.local.directory import LocalNode, ProcessError, add_member, drop_member, exclusive, open_cluster
 from lanyinglog.cli.local.member_lists import update_member_lists
 from lanyinglog.cli.options import Command, cluster_options, command_here, format_option, servers_in, timeout_option
+from lanyinglog.cli.terminal import output
 from lanyinglog.diagnostics.quorum import UNREACHABLE, remarks
 from lanyinglog.diagnostics.reports import NodeRow
 from lanyinglog.errors import BadRequest, ConfigError, NotSent, Unavailable

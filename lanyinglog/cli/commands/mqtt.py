@@ -7,10 +7,10 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
 from lanyinglog.cli.mqtt_refusals import collect_refusals
 from lanyinglog.cli.options import Command, advice_here
+from lanyinglog.cli.terminal import output
 from lanyinglog.diagnostics.mqtt_checks import describe_refusal, refusal_findings
 from lanyinglog.text.escaping import visible
 

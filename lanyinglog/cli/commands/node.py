@@ -9,7 +9,6 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import ProcessError
 from lanyinglog.cli.local.processes import claim, end_with_parent
 from lanyinglog.cli.options import Command, option
@@ -20,6 +19,7 @@ from lanyinglog.cli.server_options import (
     public_port_options,
     setting_flag,
 )
+from lanyinglog.cli.terminal import output
 from lanyinglog.node.settings import load_node_config
 from lanyinglog.process.settings import set_by_variables
 

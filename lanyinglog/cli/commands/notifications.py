@@ -10,12 +10,13 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import doubts, output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.notification_options import USER, content_options, notification_fields
-from lanyinglog.cli.notification_slips import flaw_of_template, slips_in_content, unknown_providers
 from lanyinglog.cli.options import Command, Seconds
 from lanyinglog.cli.push_reads import catch_up
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.warnings import confirmation
+from lanyinglog.cli.warnings.notification_mistakes import flaw_of_template, mistakes_in_content, unknown_providers
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownGroup
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
 from lanyinglog.format.routes import MAIN
@@ -49,14 +50,14 @@ def notify(user: str, once: str | None, client: Client, form: str, **fields: Any
     content = Notification(**notification_fields(fields))
     batch = [content.message_for(user)]
     client.push._check_category(content.category)
-    slips = slips_in_content(client, fields)
+    mistakes = mistakes_in_content(client, fields)
     with suppress(Forbidden):  # the right to notify does not include that to read templates
         if content.template and (flaw := flaw_of_template(client.templates.get(content.template), content)):
-            slips.append(f"it will fail: {flaw}")
+            mistakes.append(f"it will fail: {flaw}")
     stored = client.publish_batch(batch)[0] if once is None else client.publish_once(once, batch)
     id = notification_id(stored.timestamp)
-    for slip in slips:
-        output.warn(slip, form=form)
+    for mistake in mistakes:
+        output.warn(mistake, form=form)
     summary = f"stored notification {id}; follow it with: {command('why', user, id)}"
     output.print_result({"id": id, "user": user}, summary, form=form)
 
@@ -141,8 +142,8 @@ def set_category(name: str, vendor: list[tuple[str, str, str]], client: Client, 
             del rules["vendor"][provider][key]
     _print_categories([client.push.set_category(**rules)], form)
     named = sorted({provider for provider, _, value in vendor if value})
-    for slip in unknown_providers(client, "--vendor", named, takes_unused=False):
-        output.warn(slip, form=form)
+    for mistake in unknown_providers(client, "--vendor", named, takes_unused=False):
+        output.warn(mistake, form=form)
 
 
 @category.command(name="list", cls=Command)
@@ -163,7 +164,9 @@ def remove_category(name: str, yes: bool, client: Client, form: str) -> None:
         and sys.stdin.isatty()
         and any(known.name == name and known.opt_in for known in client.push.categories())
     ):
-        doubts.is_confirmed(f"the category {name} is only for users who have consented, and that rule goes with it")
+        confirmation.is_confirmed(
+            f"the category {name} is only for users who have consented, and that rule goes with it"
+        )
     if not client.push.remove_category(name):
         raise BadRequest(f"there is no category {name}: see {command('category list')}")
     output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)

@@ -25,9 +25,10 @@ from typing import Any
 import click
 
 from lanyinglog.access.certificates import is_rule
-from lanyinglog.cli import output, survey
+from lanyinglog.cli import survey
 from lanyinglog.cli.connect import connect
 from lanyinglog.cli.options import Command, client_options, command_here, option, warn_if_typed
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadToken, ConfigError, Unavailable
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.text.text_files import read_pem

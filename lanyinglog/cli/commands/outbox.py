@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from lanyinglog.cli import output, tls_options
+from lanyinglog.cli import tls_options
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.log_format import exported_log_format
 from lanyinglog.cli.options import Command, Count, applies, cluster_options, format_option, option, stacked
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import Address
 from lanyinglog.platforms import require_posix

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from lanyinglog.cli import output, spelling
 from lanyinglog.cli.connect import with_client
 from lanyinglog.cli.options import Command, Count, option
-from lanyinglog.cli.stdio import raise_if_reader_gone
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.stdio import raise_if_reader_gone
+from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import BadRequest, Forbidden
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ def presence(topic: str, once: bool, count: int | None, client: Client, form: st
     Only users with a token count. One goes offline 10 s after the last subscription. Above 1,000 users, only their
     number is printed.
     """
-    spelling.check_topics(client, topic)
+    escaped_names.check_topics(client, topic)
     with client.presence(topic) as changes:
         if not changes.count:
             _warn_if_room(client, topic, form)

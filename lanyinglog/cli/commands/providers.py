@@ -19,13 +19,14 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output, tls_options
+from lanyinglog.cli import tls_options
 from lanyinglog.cli.connect import Client, connect
 from lanyinglog.cli.local.directory import STATE_FILE, open_cluster
 from lanyinglog.cli.local.processes import running_pid
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.notification_options import ARGUMENTS
 from lanyinglog.cli.options import Command, Count, applies, cluster_options, format_option, servers_in, stacked
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.net.address import Address
 from lanyinglog.platforms import require_posix

@@ -1,4 +1,4 @@
-"""The ``restore`` command: creates a new cluster, or one node of it, from a backup (`lanyinglog.cli.restoring`).
+"""The ``restore`` command: creates a new cluster, or one node of it, from a backup (`cli.recovery.restoring`).
 
 It writes to a temporary directory and renames it when complete. An interrupted command therefore leaves nothing that
 looks like a cluster, and the next attempt cleans up after it.
@@ -15,8 +15,6 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
-from lanyinglog.cli.backup_contents import print_summary
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.cluster import refuse_taken_ports
 from lanyinglog.cli.local.directory import (
@@ -38,7 +36,9 @@ from lanyinglog.cli.options import (
     option,
     warn_if_typed,
 )
-from lanyinglog.cli.restoring import Restored, read_backup, restore_node
+from lanyinglog.cli.recovery.backup_contents import print_summary
+from lanyinglog.cli.recovery.restoring import Restored, read_backup, restore_node
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.routes import MAIN, LogRoute
 from lanyinglog.net.address import CLIENT_PORT, parse_members

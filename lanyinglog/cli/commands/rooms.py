@@ -12,10 +12,10 @@ from typing import Any, BinaryIO
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
-from lanyinglog.cli.user_slips import slips_in_users
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.warnings.user_mistakes import mistakes_in_users
 from lanyinglog.client.rooms import member_in
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden
 from lanyinglog.format.key_fields import ROOM_KINDS
@@ -69,8 +69,8 @@ def _listed(name: str | None, users: tuple[str, ...], file: BinaryIO | None, for
             raise ConfigError(f"--{given[0].replace('_', '-')} needs --file")
         if name is None or not users:
             raise ConfigError("give a room and users, or --file")
-        for slip in slips_in_users(users):
-            output.warn(slip, form=form)
+        for mistake in mistakes_in_users(users):
+            output.warn(mistake, form=form)
         return {(name, user): None for user in users}
     if users:
         raise ConfigError("USER and --file are mutually exclusive")
@@ -142,10 +142,10 @@ def add(
         (own, check_user(user)): role if its_role is None else its_role for (own, user), its_role in listed.items()
     }
     new_roles = {member: one for member, one in listed.items() if one is not None or not replace}
-    for doubt, remedy in _doubts(client, new_roles):
+    for concern, remedy in _concerns(client, new_roles):
         if remedy and source["file"] is not None and not any_role:
-            raise BadRequest(f"nothing was changed: {doubt}. {remedy}")
-        output.warn(doubt, form=form)
+            raise BadRequest(f"nothing was changed: {concern}. {remedy}")
+        output.warn(concern, form=form)
     if replace:
         _replace(client, listed, form, dry_run=dry_run, yes=yes)
         return
@@ -181,14 +181,14 @@ def _replace(client: Client, listed: _Roles, form: str, *, dry_run: bool, yes: b
         output.note("this is a preview: nothing was changed")
 
 
-def _doubts(client: Client, listed: _Roles) -> Iterator[tuple[str, str | None]]:
+def _concerns(client: Client, listed: _Roles) -> Iterator[tuple[str, str | None]]:
     """How ``listed`` may leave members without their rights. What is likely a misreading comes with a remedy."""
     named, as_written = _roles_in_keys(client), "Correct the list, or say --any-role"
     unknown = sorted({role for role in listed.values() if role} - named) if named else []
     if unknown:
         is_misspelt = not {one.lower() for one in named}.isdisjoint(map(str.lower, unknown))
-        doubt = f"no key names the role {', '.join(unknown):.200}, only {', '.join(sorted(named)):.200}"
-        yield doubt, as_written if is_misspelt else None
+        concern = f"no key names the role {', '.join(unknown):.200}, only {', '.join(sorted(named)):.200}"
+        yield concern, as_written if is_misspelt else None
     losses = {
         member: held
         for member, held in _roles_held(client, (member for member, role in listed.items() if role not in named))
@@ -196,12 +196,12 @@ def _doubts(client: Client, listed: _Roles) -> Iterator[tuple[str, str | None]]:
     }
     if losses:
         (own, user), held = next(iter(losses.items()))
-        doubt = f"this takes the role {held} from {user!r} in {own!r}"
-        doubt += f", and the roles of {len(losses) - 1:,} more" * (len(losses) > 1)
+        concern = f"this takes the role {held} from {user!r} in {own!r}"
+        concern += f", and the roles of {len(losses) - 1:,} more" * (len(losses) > 1)
         if listed[own, user] is None:
-            yield doubt, 'Name the column of roles with --role-column, or say --role "" for plain members'
+            yield concern, 'Name the column of roles with --role-column, or say --role "" for plain members'
         else:
-            yield doubt, as_written if named and any(map(listed.get, losses)) else None
+            yield concern, as_written if named and any(map(listed.get, losses)) else None
 
 
 def _roles_in_keys(client: Client) -> set[str]:

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.options import Command, Seconds, cluster_options, format_option, option, timeout_option
-from lanyinglog.cli.status_table import show, spinner
 from lanyinglog.cli.survey import (
     ANSWER_S,
     all_rows_of,
     survey_at,
     wait_until_ready,
 )
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.status_table import show, spinner
 from lanyinglog.client.network.connection import using_reserve
 from lanyinglog.diagnostics.reports import (
     EdgeRow,

@@ -32,7 +32,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from lanyinglog.cli import output, spelling
 from lanyinglog.cli.connect import Connect, log_option, with_connect
 from lanyinglog.cli.messages import (
     message_writer,
@@ -40,7 +39,9 @@ from lanyinglog.cli.messages import (
 )
 from lanyinglog.cli.options import Command, Count, command_here, option, parse_time, warn_if_typed
 from lanyinglog.cli.sigterm import ended_by_sigterm
-from lanyinglog.cli.stdio import raise_if_reader_gone
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.stdio import raise_if_reader_gone
+from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, Trimmed, UnknownGroup, UnknownLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.groups import Mode, check_group
@@ -144,7 +145,7 @@ def subscribe(
             ended_by_sigterm(),  # printed messages are acknowledged before exiting
             connect(log=log) as client,
         ):
-            spelling.check_topics(client, *filters)
+            escaped_names.check_topics(client, *filters)
             if start is not None:
                 _warn_if_group_exists(client, group, form)
             with client.work(group, list(filters) or None, mode=mode, start=position["start"]) as jobs:
@@ -178,7 +179,7 @@ def subscribe(
 
 
 def _as_typed(client: Client, filters: tuple[str, ...]) -> list[str]:
-    spelling.check_topics(client, *filters)
+    escaped_names.check_topics(client, *filters)
     return list(filters)
 
 

@@ -10,9 +10,9 @@ from typing import IO
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, Connect, with_connect
 from lanyinglog.cli.options import Command
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadBatch, Conflict, LanyingError, Outcome
 from lanyinglog.format.conditions import CONDITIONS_MAX, Condition
 from lanyinglog.format.json_lines import LINE_BYTES_MAX, change_from_line

@@ -1,4 +1,4 @@
-"""The ``takeover`` command: continues a cluster on one node, after a site is lost (`lanyinglog.cli.takeover`)."""
+"""The ``takeover`` command: continues a cluster on one node, after a site is lost (`cli.recovery.takeover`)."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from pathlib import Path
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.local.processes import claim
 from lanyinglog.cli.options import Command, format_option, option, timeout_option
-from lanyinglog.cli.takeover import (
+from lanyinglog.cli.recovery.takeover import (
     UNCHANGED,
     TakeoverPlan,
     better_copies,
@@ -27,6 +26,7 @@ from lanyinglog.cli.takeover import (
     take_over,
     unaccounted_majority,
 )
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.node.settings import load_node_config

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.notification_options import ARGUMENTS, pairs_option
-from lanyinglog.cli.notification_slips import broken_broadcasts, unknown_providers
 from lanyinglog.cli.options import Command
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.warnings.notification_mistakes import broken_broadcasts, unknown_providers
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.notifications.languages import check_language
 from lanyinglog.push.notifications.templates import Template
@@ -52,16 +52,16 @@ def set_template(
         raise ConfigError(f"each language needs a title: to remove one, use {command('template remove')} --language")
     languages = None if language is None else {language: texts}
     before = client.templates.get(name)
-    slips = unknown_providers(client, "--vendor-id", [provider for provider, id in (vendor_ids or {}).items() if id])
+    mistakes = unknown_providers(client, "--vendor-id", [provider for provider, id in (vendor_ids or {}).items() if id])
     changed = client.templates.change(
         name, languages, default=language if default else None, vendor_ids=_removing_empty(vendor_ids or {})
     )
     _print_template(changed, form)
     if before is not None and (added := [one for one in changed.placeholders if one not in before.placeholders]):
         change = f"the argument {', '.join(added)} to {name}, which had {', '.join(before.placeholders) or 'none'}"
-        slips.append(f"this adds {change}: notifications without it will fail, in every language")
-    for slip in (*slips, *broken_broadcasts(client, name, changed)):
-        output.warn(slip, form=form)
+        mistakes.append(f"this adds {change}: notifications without it will fail, in every language")
+    for mistake in (*mistakes, *broken_broadcasts(client, name, changed)):
+        output.warn(mistake, form=form)
 
 
 def _removing_empty(pairs: dict[str, str]) -> dict[str, str | None]:
@@ -105,8 +105,8 @@ def remove(name: str, language: str | None, client: Client, form: str) -> None:
     if language is None:
         client.templates.remove(name)
         output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)
-        for slip in broken_broadcasts(client, name, None):
-            output.warn(slip, form=form)
+        for mistake in broken_broadcasts(client, name, None):
+            output.warn(mistake, form=form)
     elif (tag := check_language(language)) not in found.languages:
         raise BadRequest(f"{name} has no texts in {tag}: it has {', '.join(found.languages)}")
     elif tag == found.default:

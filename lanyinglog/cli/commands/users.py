@@ -9,14 +9,14 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.commands.device_import import import_devices
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.erasure_time import report_erasure
 from lanyinglog.cli.notification_options import USER
-from lanyinglog.cli.notification_slips import lacks_built_in
 from lanyinglog.cli.options import Command
 from lanyinglog.cli.push_reads import catch_up
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.warnings.notification_mistakes import lacks_built_in
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden
 from lanyinglog.format.routes import MAIN
 from lanyinglog.text.escaping import command

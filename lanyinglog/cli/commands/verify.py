@@ -10,10 +10,10 @@ from typing import Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import is_cluster, open_cluster
 from lanyinglog.cli.local.processes import is_claimed
 from lanyinglog.cli.options import Command, format_option
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.routes import MAIN
 from lanyinglog.store.layout import DATA_FILE

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from lanyinglog.cli import output
 from lanyinglog.cli.connect import with_client
 from lanyinglog.cli.messages import parse_start
 from lanyinglog.cli.options import Command, Count, Seconds, command_here, stacked
-from lanyinglog.cli.output import MISSED_NOTE
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.output import MISSED_NOTE
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.groups import parse_backoff
 from lanyinglog.format.routes import MAIN

@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from lanyinglog.cli import output, tls_options
+from lanyinglog.cli import tls_options
 from lanyinglog.cli.connect import log_option
 from lanyinglog.cli.messages import parse_start
 from lanyinglog.cli.options import Command, Count, Seconds, client_options, option
 from lanyinglog.cli.replies import call_and_reply
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.topics import check_filter
@@ -93,8 +94,8 @@ def work(
     """
     import anyio
 
-    from lanyinglog.cli.other_clusters import OtherClusterWarning
     from lanyinglog.cli.outage_log import OutageLog
+    from lanyinglog.cli.warnings.other_clusters import OtherClusterWarning
     from lanyinglog.client.client import Client, connect
     from lanyinglog.client.consumer.worker import CREDIT
     from lanyinglog.client.handlers import calling

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from lanyinglog.cli import output, survey
+from lanyinglog.cli import survey
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import (
     ClusterDirectory,
@@ -22,6 +22,7 @@ from lanyinglog.cli.local.directory import (
     plan_members,
 )
 from lanyinglog.cli.local.edges import LocalEdge
+from lanyinglog.cli.terminal import output
 from lanyinglog.diagnostics.reports import EdgeRow, NodeRow
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.net.address import CLIENT_PORT, Address

@@ -11,8 +11,8 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from lanyinglog.cli import output
 from lanyinglog.cli.local.scrape_targets import metrics_address
+from lanyinglog.cli.terminal import output
 from lanyinglog.net.address import PORT_MAX, Address
 from lanyinglog.node.settings import node_settings_in
 from lanyinglog.process.settings import TLS_KEYS

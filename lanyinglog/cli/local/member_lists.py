@@ -10,8 +10,8 @@ import stat
 import tomllib
 from collections.abc import Collection, Mapping
 
-from lanyinglog.cli import output
 from lanyinglog.cli.local.directory import ClusterDirectory, write_whole
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError
 from lanyinglog.text.text_files import read_text
 

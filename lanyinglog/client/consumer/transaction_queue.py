@@ -1,7 +1,7 @@
 """A worker's open transactions: what to send next, and what each reply means for them. No I/O.
 
-If more wait than may be sent, they leave as one joint transaction (`client.joint`). After a lost connection they may be
-joined differently. That is safe because a job is settled only once, and because the leader ignores a worker's old
+If more wait than may be sent, they leave as one joint transaction (`producer.joint`). After a lost connection they may
+be joined differently. That is safe because a job is settled only once, and because the leader ignores a worker's old
 connection and answers `Busy` for a job whose earlier transaction is undecided.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
-from lanyinglog.client import joint
+from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.acks import stored_part
 from lanyinglog.client.shared_errors import copy_of
 from lanyinglog.client.transaction import NO_PRODUCER, PendingTransaction

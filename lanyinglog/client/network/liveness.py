@@ -13,7 +13,7 @@ connection, dials a spare one, and uses whichever answers first.
 | gone | when it has been silent for `KEPT_SILENCES` times as long | closes the connection, and goes on dialling |
 
 An answer is overdue by the round trip that was measured, so a failure of one node never slows down the next failover.
-``web/sdk/liveness.ts`` is the port to JavaScript.
+``web/sdk/network/liveness.ts`` is the port to JavaScript.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ from lanyinglog.client.producer.batching import (
     split,
 )
 from lanyinglog.client.shared_errors import raise_again
-from lanyinglog.client.threads import native_lock
+from lanyinglog.client.threads.native import native_lock
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.batch import BATCH_HEADER_BYTES, DECODED_BYTES_MAX, MESSAGES_MAX, RUNS_MAX
 from lanyinglog.format.compression import CODEC_NONE

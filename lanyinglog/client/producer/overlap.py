@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 
-from lanyinglog.client.joint import PARTS_MAX
+from lanyinglog.client.producer.joint import PARTS_MAX
 from lanyinglog.client.producer.sequencer import JOINT_BATCHES_MIN
 
 COMMIT_PER_ENCODING_MAX = 16

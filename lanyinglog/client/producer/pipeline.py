@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Self
 
-from lanyinglog.client import joint
+from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.accumulator import Accumulator
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import Batch, PublishCall, Source

@@ -17,7 +17,7 @@ acknowledgement. The rules follow from that:
   copy.
 - A batch that its conditions refuse has used up its number, and the log answers every copy alike. So that error
   settles it like an acknowledgement, and the id stays. With a new id, the batches after it would be stored twice.
-- If many batches wait behind a conditional one, they share its number as one *joint* flight (`client.joint`). If that
+- If many batches wait behind a conditional one, they share its number as one *joint* flight (`joint`). If that
   is refused, they wait again. So nothing is sent behind a joint flight, because it would overtake them.
 - A joint flight that is rejected after a lost reply may be stored, or one part may be invalid. So its number is sent
   once more with only its first part. The log acknowledges either the whole or that part, which the count tells apart.
@@ -42,7 +42,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Generic, Protocol, TypeVar
 
-from lanyinglog.client import joint
+from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.acks import stored_part
 from lanyinglog.errors import (
     BadBatch,

@@ -7,8 +7,8 @@ from lanyinglog.client.push.broadcasts import Broadcasts
 from lanyinglog.client.push.notifications import Notifications
 from lanyinglog.client.push.templates import Templates
 from lanyinglog.client.push.webhooks import Webhooks
-from lanyinglog.client.reopening import ReopeningWrapper
-from lanyinglog.client.wrappers import blocking_method
+from lanyinglog.client.threads.reopening import ReopeningWrapper
+from lanyinglog.client.threads.wrappers import blocking_method
 
 
 class BlockingNotifications(ReopeningWrapper[Notifications]):

@@ -18,9 +18,9 @@ from lanyinglog.client.arguments import warn_of_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import parse_start
 from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.client.operations import in_each
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.status import read_status
+from lanyinglog.client.requests.operations import in_each
 from lanyinglog.errors import (
     BadRequest,
     ConfigError,

@@ -16,7 +16,7 @@ from typing import NamedTuple, cast
 from lanyinglog.client.network.connection import NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.link_quality import FRAME_BYTES
-from lanyinglog.client.pipelined_reads import PendingRead, PipelinedReads
+from lanyinglog.client.requests.pipelined_reads import PendingRead, PipelinedReads
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.tables import GET_KEYS_MAX, Row, RowPage
 from lanyinglog.wire.base import WireMessage

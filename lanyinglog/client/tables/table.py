@@ -9,10 +9,10 @@ from typing import NamedTuple, Protocol
 
 from anyio.abc import TaskGroup
 
-from lanyinglog.client import calls
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Ack
 from lanyinglog.client.producer.publisher import check_callback
+from lanyinglog.client.requests import calls
 from lanyinglog.client.tables.reader import PendingRows, RowReader
 from lanyinglog.client.tables.sums import read_sum
 from lanyinglog.client.tables.updates import Deletion, RowUpdate, TurnsByRow, warn_if_updating

@@ -30,7 +30,7 @@ from lanyinglog.client.consumer.log_subscription import LogSubscription
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.network.client_state import keeping_timeouts
 from lanyinglog.client.network.discovery import Servers
-from lanyinglog.client.pipelined_reads import PendingRead
+from lanyinglog.client.requests.pipelined_reads import PendingRead
 from lanyinglog.client.tables.reader import ReadResult, RowReader
 from lanyinglog.errors import BadRequest, LanyingError, ProtocolError, Rewound, Trimmed
 from lanyinglog.format.lineage import Lineage, shared_with

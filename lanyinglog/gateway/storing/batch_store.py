@@ -5,7 +5,7 @@ A write takes four steps:
 1. Choose the log, by the routes of this process.
 2. Encode the batch, under the producer that the write asks for.
 3. Make the first attempt in a round, together with all requests that are ready (`write_rounds`).
-4. If that fails, send the same bytes to whichever node leads by then (`client.calls.store`). The round does this too.
+4. If that fails, send the same bytes to whichever node leads by then (`requests.calls.store`). The round does this too.
 
 The one branch is that plain writes share a batch, which costs the log far less than a batch for each.
 """

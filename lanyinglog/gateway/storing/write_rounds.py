@@ -2,7 +2,7 @@
 
 A leader gives them to its own proposer. Elsewhere, and for other logs, they leave together on the client's pipelined
 connection. That is only a batch's first attempt, which is skipped if neither way is open. `_conclude` makes all
-other attempts with `client.calls.store`, at whichever node leads by then.
+other attempts with `client.requests.calls.store`, at whichever node leads by then.
 
 1. After an unknown outcome the same bytes are sent again, so the log stores them once (P4). No later refusal counts as
    definite, unless the log has looked for the first copy (P7).
@@ -22,12 +22,12 @@ from functools import cached_property, partial
 import structlog
 import trio
 
-from lanyinglog.client import calls
 from lanyinglog.client.conditions import unsupported
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.pool import Traffic
 from lanyinglog.client.producer.batching import PublishCall, encode
 from lanyinglog.client.producer.producer_pool import ProducerPool
+from lanyinglog.client.requests import calls
 from lanyinglog.client.shared_errors import copy_of
 from lanyinglog.errors import Conflict, LanyingError, NotSent, Outcome, OutcomeUnknown, UnverifiableCondition, WrongLog
 from lanyinglog.format.batch import encode_batch, parse_published

@@ -10,9 +10,9 @@ import pytest
 
 PROGRAM = """
 import sys
-from lanyinglog.cli import doubts
-doubts.ANSWER_S = float(sys.argv[1])
-doubts.confirm_or_warn("this deletes all", form="auto")
+from lanyinglog.cli.warnings import confirmation
+confirmation.ANSWER_S = float(sys.argv[1])
+confirmation.confirm_or_warn("this deletes all", form="auto")
 """
 NEVER_S = 3_600
 

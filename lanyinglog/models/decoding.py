@@ -1,4 +1,4 @@
-"""Reads JSON as an application's own type, so that what `models` has written comes back equal.
+"""Reads JSON as an application's own type, so that what `encoding` has written comes back equal.
 
 Each part of a type is read by the library that wrote it. msgspec reads the whole, and hands back pydantic's types and
 the unions that it can't tell apart. pydantic is never imported: a program that has its types has loaded it.
@@ -18,12 +18,12 @@ from typing import Annotated, Any, Literal, NewType, Union, get_args, get_origin
 
 import msgspec
 
-from lanyinglog.format.model_aliases import AliasMap
-from lanyinglog.format.model_dataclasses import DataclassReader, is_misread_by_msgspec
-from lanyinglog.format.model_delegates import Decode, Delegate, decoder_with_delegates, delegate_to
-from lanyinglog.format.model_renaming import ReadAttempt, Renamed, Renaming, warn_of_unread
-from lanyinglog.format.model_schemas import pydantic_core
-from lanyinglog.format.models import TYPES_MAX, is_pydantic, to_builtins
+from lanyinglog.models.aliases import AliasMap
+from lanyinglog.models.dataclasses import DataclassReader, is_misread_by_msgspec
+from lanyinglog.models.delegates import Decode, Delegate, decoder_with_delegates, delegate_to
+from lanyinglog.models.encoding import TYPES_MAX, is_pydantic, to_builtins
+from lanyinglog.models.renaming import ReadAttempt, Renamed, Renaming, warn_of_unread
+from lanyinglog.models.schemas import pydantic_core
 
 _UNEXPECTED_INPUT = (AttributeError, LookupError, TypeError)
 """How a validator fails on a value that it was not written for. pydantic does not catch these."""

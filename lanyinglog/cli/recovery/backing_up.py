@@ -13,9 +13,9 @@ from contextlib import closing
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from lanyinglog.cli import output
-from lanyinglog.cli.backup_contents import replay
-from lanyinglog.cli.backup_sources import BackupJob, Source, Taken
+from lanyinglog.cli.recovery.backup_contents import replay
+from lanyinglog.cli.recovery.backup_sources import BackupJob, Source, Taken
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError, LanyingError, StoreError
 from lanyinglog.format.routes import MAIN, LogRoute, Routes
 from lanyinglog.machine.eras import elections

@@ -14,11 +14,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from lanyinglog.cli import output, survey, tls_options
-from lanyinglog.cli.backup_contents import finish_trim
+from lanyinglog.cli import survey, tls_options
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import ClusterDirectory
 from lanyinglog.cli.options import servers_in
+from lanyinglog.cli.recovery.backup_contents import finish_trim
+from lanyinglog.cli.terminal import output
 from lanyinglog.client.backup import BackupSource, choose_source, download
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.discovery import Servers

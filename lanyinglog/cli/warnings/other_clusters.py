@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from lanyinglog.cli import output
+from lanyinglog.cli.terminal import output
 from lanyinglog.client.network.cluster_pin import ClusterPin
 from lanyinglog.client.network.node_table import SERVERS_MAX
 from lanyinglog.net.address import Address

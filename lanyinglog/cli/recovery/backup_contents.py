@@ -8,8 +8,8 @@ from dataclasses import asdict, fields, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from lanyinglog.cli import output
-from lanyinglog.cli.restored_push import RestoredPush, scan_table
+from lanyinglog.cli.recovery.restored_push import RestoredPush, scan_table
+from lanyinglog.cli.terminal import output
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import AGES_TABLE
 from lanyinglog.log.tables.applied import AppliedTables

@@ -11,8 +11,8 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_documents import ABSENT, write
-from lanyinglog.format.model_schemas import (
+from lanyinglog.models.documents import ABSENT, write
+from lanyinglog.models.schemas import (
     Definitions,
     Schema,
     allows_none,

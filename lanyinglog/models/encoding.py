@@ -1,7 +1,7 @@
 """Writes an application's own types as JSON: dataclasses, Enums, and the models of msgspec and pydantic.
 
 pydantic converts its own types, through attributes that they have, so it is never imported. msgspec does the rest.
-`model_decoding` reads them.
+`decoding` reads them.
 """
 
 from __future__ import annotations

@@ -13,8 +13,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from lanyinglog.cli.backup_contents import BackupContents, replay
-from lanyinglog.cli.restored_push import RestoredPush, drill_commands
+from lanyinglog.cli.recovery.backup_contents import BackupContents, replay
+from lanyinglog.cli.recovery.restored_push import RestoredPush, drill_commands
 from lanyinglog.errors import ConfigError, StoreError
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.routes import MAIN, LogRoute, Routes

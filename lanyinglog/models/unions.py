@@ -8,9 +8,9 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from lanyinglog.format.model_aliases import AliasMap, alias_paths
-from lanyinglog.format.model_documents import value_at
-from lanyinglog.format.model_schemas import (
+from lanyinglog.models.aliases import AliasMap, alias_paths
+from lanyinglog.models.documents import value_at
+from lanyinglog.models.schemas import (
     OBJECTS,
     Schema,
     has_wrong_shape,

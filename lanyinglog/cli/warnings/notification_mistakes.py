@@ -1,4 +1,4 @@
-"""Finds likely slips in what the commands for notifications are given. They are warnings, since each may be meant."""
+"""Finds likely mistakes in what the commands for notifications are given. Each may be meant, so it is a warning."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from lanyinglog.text.escaping import command
 _HOST_WITHOUT_SCHEME = re.compile(r"[\w-]+(\.[\w-]+)+([/?#]|$)")
 
 
-def slips_in_content(client: Client, fields: Mapping[str, Any]) -> list[str]:
+def mistakes_in_content(client: Client, fields: Mapping[str, Any]) -> list[str]:
     """For the options of `content_options`."""
-    overrides, url, slips = fields["overrides"], fields["url"], []
+    overrides, url, mistakes = fields["overrides"], fields["url"], []
     if _HOST_WITHOUT_SCHEME.match(url or ""):
-        slips.append(f"--url has no scheme, so it is a path on the app's own site. Did you mean https://{url}?")
+        mistakes.append(f"--url has no scheme, so it is a path on the app's own site. Did you mean https://{url}?")
     if (fields["image"] or "").lower().startswith("http:"):
-        slips.append("--image is not https://, so most phones will not show it")
-    slips += unknown_providers(client, "--provider", fields["providers"], takes_kinds=False)
-    return slips + unknown_providers(client, "--overrides", overrides if isinstance(overrides, dict) else ())
+        mistakes.append("--image is not https://, so most phones will not show it")
+    mistakes += unknown_providers(client, "--provider", fields["providers"], takes_kinds=False)
+    return mistakes + unknown_providers(client, "--overrides", overrides if isinstance(overrides, dict) else ())
 
 
 def unknown_providers(

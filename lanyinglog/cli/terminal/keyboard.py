@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from lanyinglog.cli.stdio import STDIN
+from lanyinglog.cli.terminal.stdio import STDIN
 
 LINE_MAX = 200
 _ERASE = ("\x7f", "\b")

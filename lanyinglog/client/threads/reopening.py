@@ -19,8 +19,8 @@ from weakref import WeakSet
 from lanyinglog.client import redirection
 from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.eventloop import after_fork, notice_fork
-from lanyinglog.client.portal import LoopThread
-from lanyinglog.client.wrappers import BlockingWrapper
+from lanyinglog.client.threads.portal import LoopThread
+from lanyinglog.client.threads.wrappers import BlockingWrapper
 from lanyinglog.net.address import Address
 
 A = TypeVar("A")

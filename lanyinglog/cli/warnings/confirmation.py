@@ -13,26 +13,26 @@ from contextlib import suppress
 
 import click
 
-from lanyinglog.cli import output
+from lanyinglog.cli.terminal import output
 from lanyinglog.text.escaping import visible
 
 ANSWER_S = 15
 
 
-def confirm_or_warn(doubt: str, *, form: str) -> None:
-    """Asks whether to go on despite ``doubt``, and aborts at any answer but yes. Without an answer it only warns."""
-    if not is_confirmed(doubt):
-        output.warn(doubt, form=form)
+def confirm_or_warn(concern: str, *, form: str) -> None:
+    """Asks whether to go on despite ``concern``, and aborts at any answer but yes. Without an answer it only warns."""
+    if not is_confirmed(concern):
+        output.warn(concern, form=form)
 
 
-def is_confirmed(doubt: str) -> bool:
-    """Whether a person has answered yes to ``doubt``; false if nobody answers. Any other answer aborts."""
+def is_confirmed(concern: str) -> bool:
+    """Whether a person has answered yes to ``concern``; false if nobody answers. Any other answer aborts."""
     if not _may_have_person():
         return False
-    question = f"{doubt[0].upper()}{doubt[1:]}. Without an answer, this goes on in {ANSWER_S} s. Go on? [y/n]: "
+    question = f"{concern[0].upper()}{concern[1:]}. Without an answer, this goes on in {ANSWER_S} s. Go on? [y/n]: "
     _show(visible(question))
     if not select.select([sys.stdin], [], [], ANSWER_S)[0]:
-        from lanyinglog.cli.keyboard import discard_unfinished_line
+        from lanyinglog.cli.terminal.keyboard import discard_unfinished_line
 
         _show("\n")
         if discard_unfinished_line():  # a person is there, and has not said yes
@@ -56,7 +56,7 @@ def _may_have_person() -> bool:
     # Windows can't wait for a console with a time limit by `select`.
     if sys.platform == "win32" or not sys.stdin.isatty():
         return False
-    from lanyinglog.cli.keyboard import is_in_background, typed_ahead_bytes
+    from lanyinglog.cli.terminal.keyboard import is_in_background, typed_ahead_bytes
 
     if is_in_background():
         return False

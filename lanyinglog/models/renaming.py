@@ -22,9 +22,10 @@ from enum import Enum, auto
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from lanyinglog.format.model_aliases import AliasedField, AliasMap, ObjectKeys
-from lanyinglog.format.model_documents import KeyPath, parse, value_at, with_values, write
-from lanyinglog.format.model_schemas import (
+from lanyinglog.models.aliases import AliasedField, AliasMap, ObjectKeys
+from lanyinglog.models.documents import KeyPath, parse, value_at, with_values, write
+from lanyinglog.models.encoding import TYPES_MAX
+from lanyinglog.models.schemas import (
     OBJECTS,
     Schema,
     has_wrong_shape,
@@ -34,8 +35,7 @@ from lanyinglog.format.model_schemas import (
     runs_validator,
     wrapped_by,
 )
-from lanyinglog.format.model_unions import MemberSearch, tagged_member
-from lanyinglog.format.models import TYPES_MAX
+from lanyinglog.models.unions import MemberSearch, tagged_member
 
 
 class Renamed(NamedTuple):

@@ -23,7 +23,6 @@ from typing import ClassVar, Generic, NoReturn, TypeVar
 import anyio
 from anyio.abc import TaskGroup
 
-from lanyinglog.client import calls
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.eventloop import clock, events
 from lanyinglog.client.given_jobs import callers_delivery, next_moment
@@ -35,6 +34,7 @@ from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.client.producer.timeouts import STEP_S
+from lanyinglog.client.requests import calls
 from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.errors import BadRequest, LanyingError, NoLeader, Rewound, Unavailable, UnsupportedVersion
 from lanyinglog.format.per_log import MAIN

@@ -1,4 +1,4 @@
-"""Finds likely slips in the users that ``audience`` and ``room`` are given."""
+"""Finds likely mistakes in the users that ``audience`` and ``room`` are given."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from lanyinglog.push.spreadsheets import WIDE_SEPARATORS
 
 
-def slips_in_users(users: Sequence[str]) -> Iterator[str]:
-    """Warnings about ``users`` that are given as arguments. Each kind of slip is named once."""
+def mistakes_in_users(users: Sequence[str]) -> Iterator[str]:
+    """Warnings about ``users`` that are given as arguments. Each kind of mistake is named once."""
     joined = [user for user in users if _has_separator(user)]
     if joined:
         yield f"{joined[0]!r} is taken as one user: put spaces between several"

@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 import anyio
 
-from lanyinglog.client import calls
 from lanyinglog.client.logs import Logs
+from lanyinglog.client.requests import calls
 from lanyinglog.errors import LanyingError, UnknownGroup
 from lanyinglog.format.delayed import split_delayed_id, with_log
 from lanyinglog.format.routes import MAIN, AmbiguousLog, Routes, in_words

@@ -19,7 +19,7 @@ from typing import Any, TextIO
 
 import click
 
-from lanyinglog.cli.terminal_table import table_lines
+from lanyinglog.cli.terminal.terminal_table import table_lines
 from lanyinglog.errors import (
     BadRequest,
     BadTopic,

@@ -24,7 +24,7 @@ from functools import partial
 from itertools import dropwhile
 
 from lanyinglog.access.auditor import describe
-from lanyinglog.cli.backup_contents import state_at
+from lanyinglog.cli.recovery.backup_contents import state_at
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.routes import MAIN, LogRoute
 from lanyinglog.machine.audit import AuditTrail, encode_outcome

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from lanyinglog.cli import output
 from lanyinglog.cli.survey import OnPoll, with_log_name
+from lanyinglog.cli.terminal import output
 from lanyinglog.diagnostics import edge_table
 from lanyinglog.diagnostics.edge_checks import check_edge
 from lanyinglog.diagnostics.node_table import columns

@@ -10,10 +10,10 @@ from __future__ import annotations
 from dataclasses import fields, is_dataclass
 from typing import Any
 
-from lanyinglog.format.model_aliases import AliasMap, MsgspecAliasMap, has_unusable_default, is_field_info
-from lanyinglog.format.model_delegates import Decode
-from lanyinglog.format.model_renaming import MsgspecRenaming, ReadAttempt, Renamed, warn_of_unread
-from lanyinglog.format.model_schemas import Schema
+from lanyinglog.models.aliases import AliasMap, MsgspecAliasMap, has_unusable_default, is_field_info
+from lanyinglog.models.delegates import Decode
+from lanyinglog.models.renaming import MsgspecRenaming, ReadAttempt, Renamed, warn_of_unread
+from lanyinglog.models.schemas import Schema
 
 _MISREAD_KEYS = ("now_op", "serialization", "serialization_alias", "tz_constraint", "validation_alias")
 

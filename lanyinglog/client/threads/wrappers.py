@@ -7,7 +7,7 @@ from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 
 from lanyinglog.client.misuse_errors import AsyncWithOnly
-from lanyinglog.client.portal import LoopThread
+from lanyinglog.client.threads.portal import LoopThread
 from lanyinglog.text.values import Duration, is_data_frame
 
 A = TypeVar("A")

@@ -11,9 +11,9 @@ from functools import cached_property
 from types import MemberDescriptorType
 from typing import Any
 
-from lanyinglog.format.model_defaults import Default
-from lanyinglog.format.model_documents import ABSENT, KeyPath, value_at
-from lanyinglog.format.model_schemas import OBJECTS, Definitions, Schema, children_of, parts_of
+from lanyinglog.models.defaults import Default
+from lanyinglog.models.documents import ABSENT, KeyPath, value_at
+from lanyinglog.models.schemas import OBJECTS, Definitions, Schema, children_of, parts_of
 
 
 @dataclass(frozen=True, slots=True, eq=False)

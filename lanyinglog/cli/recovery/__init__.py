@@ -1,0 +1,1 @@
+"""What ``backup``, ``restore`` and ``takeover`` do with a cluster's files."""

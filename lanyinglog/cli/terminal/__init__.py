@@ -1,0 +1,1 @@
+"""A command's input and output: the standard streams, tables, JSON lines and units."""
