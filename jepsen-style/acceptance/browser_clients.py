@@ -1,8 +1,8 @@
 """Emulates thousands of browser subscribers, each with its own WebSocket, in one process.
 
-They reconnect as the JavaScript client does (`lanyinglog/web/sdk/discovery.ts`): at once at the next address, and with
-randomized exponential backoff when all have failed. The product's `Cursor` checks each push, so a gap or a duplicate is
-an error. Real browsers would need more of the machine than the nodes.
+They reconnect as the JavaScript client does (`lanyinglog/web/sdk/network/discovery.ts`): at once at the next address,
+and with randomized exponential backoff when all have failed. The product's `Cursor` checks each push, so a gap or a
+duplicate is an error. Real browsers would need more of the machine than the nodes.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ arguments and alternatives, each of which is a fact. So a later release may add 
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,7 +21,7 @@ Fact = tuple[str, str]
 
 
 def facts(entry: Path, prefix: str = "typescript") -> Facts:
-    texts = {file: re.sub(r"/\*.*?\*/", "", file.read_text(), flags=re.S) for file in entry.parent.glob("*.d.ts")}
+    texts = {file: re.sub(r"/\*.*?\*/", "", file.read_text(), flags=re.S) for file in entry.parent.rglob("*.d.ts")}
     lists = " ".join(re.findall(r"^export (?:type )?\{(.*?)\}", texts[entry], re.M))
     exported = {*re.findall(r"\w+", lists), *(found[3] for found in _DECLARATION.finditer(texts[entry]) if found[1])}
     exported.discard("type")
@@ -31,8 +32,10 @@ def facts(entry: Path, prefix: str = "typescript") -> Facts:
         if (file, name) in seen:
             continue
         seen.add((file, name))
-        for module in re.findall(rf"^(?:im|ex)port .*\b{name}\b.* from \"\./(\w+)\.js\"", texts[file], re.M):
-            waiting.append((file.with_name(f"{module}.d.ts"), name))
+        for module in re.findall(rf"^(?:im|ex)port .*\b{name}\b.* from \"(\.[\w./]+)\.js\"", texts[file], re.M):
+            imported = Path(os.path.normpath(file.parent / f"{module}.d.ts"))
+            if imported in texts:  # a file outside the entry's folder belongs to another entry
+                waiting.append((imported, name))
         for _, kind, declared, rest in _DECLARATION.findall(texts[file]):
             if declared == name:
                 described = list(_declaration(kind, name, " ".join(rest.split()).removesuffix(";")))

@@ -17,10 +17,17 @@ import lanyinglog
 WEB = Path(lanyinglog.__file__).parent / "web"
 SOURCES = WEB / "sdk"
 FOLDERS = ("react", "stores")
+"""Those that are entry points of their own."""
+CLIENT_FOLDERS = (".", "consumer", "network", "platform", "producer", "push", "tables")
+
+
+def client_files(root: Path, pattern: str) -> list[Path]:
+    return [path for folder in CLIENT_FOLDERS for path in (root / folder).glob(pattern)]
 
 
 def test_the_built_client_is_up_to_date() -> None:
-    paths = [path for folder in (".", *FOLDERS) for path in sorted((SOURCES / folder).glob("*.ts"))]
+    folders = sorted((*CLIENT_FOLDERS, *FOLDERS))
+    paths = [path for folder in folders for path in sorted((SOURCES / folder).glob("*.ts"))]
     sources = hashlib.sha256(b"".join(path.read_bytes() for path in paths)).hexdigest()
     packaged = [f"sdk/dist/{name}" for name in ("mini.js", "react.js", "stores.js", "stores.cjs")]
     for name in ("lanyinglog.js", "lanyinglog-push.js", "lanyinglog-sw.js", "lanyinglog-mini.js", *packaged):
@@ -66,7 +73,7 @@ def test_the_build_for_browsers_has_no_code_for_apps() -> None:
 
 def test_the_build_renames_only_private_names() -> None:
     """Any other name may also be a field of a reply. Code that reads it would compile, and fail only in the bundle."""
-    types = "".join(path.read_text() for path in SOURCES.glob("dist/*.d.ts"))
+    types = "".join(path.read_text() for path in client_files(SOURCES / "dist", "*.d.ts"))
     classes = "".join(re.findall(r"^export declare class .*?^}", types, re.MULTILINE | re.DOTALL))
     members = set(re.findall(r"^    (?:readonly |get )?([a-z]\w*)[(:]", classes, re.MULTILINE))
     built = "".join(path.read_text() for path in WEB.glob("lanyinglog*.js"))
@@ -83,9 +90,9 @@ def test_the_package_has_the_built_client_and_its_present_types() -> None:
         assert (SOURCES / "dist" / name).read_bytes() == (WEB / name).read_bytes()
     first_lines = {path.read_text().splitlines()[0] for path in (WEB / "lanyinglog.js", SOURCES / "dist/client.d.ts")}
     assert len(first_lines) == 1
-    only_for_apps = {"utf8", *(path.stem for path in SOURCES.glob("*_mini.ts"))}
-    typed = {path.name.removesuffix(".d.ts") for path in SOURCES.glob("dist/*.d.ts")}
-    assert typed == {path.stem for path in SOURCES.glob("*.ts")} - only_for_apps
+    only_for_apps = {"utf8", *(path.stem for path in client_files(SOURCES, "*_mini.ts"))}
+    typed = {path.name.removesuffix(".d.ts") for path in client_files(SOURCES / "dist", "*.d.ts")}
+    assert typed == {path.stem for path in client_files(SOURCES, "*.ts")} - only_for_apps
 
 
 @needs_node

@@ -2,7 +2,7 @@
 import { crc32c, join, pack, toBytes, toText, unpack, viewOf } from "./codec.js"
 import { LanyingError, badRequest, damaged, described, refuseConditions } from "./errors.js"
 import { unlz4, unzstd } from "./decompress.js"
-import { toLenientText } from "./platform.js"
+import { toLenientText } from "./platform/platform.js"
 
 export const BATCH_HEAD_BYTES = 36
 export const RUN_HEAD_BYTES = 20

@@ -13,9 +13,10 @@ import { minify } from "terser"
 
 const GZIP_BYTES_MAX = 50 * 1024
 const MINI_BYTES_MAX = 155_500
+const FOLDERS = [".", "consumer", "network", "platform", "producer", "push", "react", "stores", "tables"]
 
 const hash = createHash("sha256")
-for (const folder of [".", "react", "stores"]) {
+for (const folder of FOLDERS) {
   const names = readdirSync(folder).filter((name) => name.endsWith(".ts"))
   for (const name of names.sort()) hash.update(readFileSync(`${folder}/${name}`))
 }
@@ -28,7 +29,9 @@ async function bundle(entry, file, { format = "esm", other, otherFile }) {
   const apart = {
     name: "other bundle",
     setup: ({ onResolve }) =>
-      onResolve({ filter: /./ }, ({ path }) => (path === other ? { path: otherFile, external: true } : null)),
+      onResolve({ filter: /./ }, ({ path, resolveDir }) => {
+        if (other && resolve(resolveDir, path) === resolve(other)) return { path: otherFile, external: true }
+      }),
   }
   const { outputFiles } = await build({
     entryPoints: [entry],
@@ -60,7 +63,7 @@ async function bundle(entry, file, { format = "esm", other, otherFile }) {
   for (const folder of ["..", "dist"]) writeFileSync(`${folder}/${file}`, code)
 }
 
-/** The first and last code point of each range that `pattern` matches, as `platform_mini.ts` reads them. */
+/** The first and last code point of each range that `pattern` matches, as `platform/platform_mini.ts` reads them. */
 function rangesOf(pattern) {
   const ends = []
   for (let code = 0; code <= 0x10ffff; code++) {
@@ -76,8 +79,8 @@ async function bundleMini() {
   const variants = {
     name: "variants",
     setup: ({ onResolve }) =>
-      onResolve({ filter: /\.js$/ }, ({ path }) => {
-        const variant = resolve(path.replace(/\.js$/, "_mini.ts"))
+      onResolve({ filter: /\.js$/ }, ({ path, resolveDir }) => {
+        const variant = resolve(resolveDir, path.replace(/\.js$/, "_mini.ts"))
         return existsSync(variant) ? { path: variant } : null
       }),
   }
@@ -135,10 +138,10 @@ for (const project of ["tsconfig.json", "tsconfig.mini.json"])
 writeFileSync("dist/client.d.ts", `${banner}\n${readFileSync("dist/client.d.ts", "utf8")}`)
 copyFileSync("../../../LICENSE", "dist/LICENSE")
 
-await bundle("client.ts", "lanyinglog.js", { other: "./push_bundle.js", otherFile: "./lanyinglog-push.js" })
+await bundle("client.ts", "lanyinglog.js", { other: "./push/bundle.js", otherFile: "./lanyinglog-push.js" })
 // The push code takes `LanyingError` from the client's file. With a copy of its own, `instanceof` would fail.
-await bundle("push_bundle.ts", "lanyinglog-push.js", { other: "./errors.js", otherFile: "./lanyinglog.js" })
-await bundle("push_worker.ts", "lanyinglog-sw.js", { format: "iife" })
+await bundle("push/bundle.ts", "lanyinglog-push.js", { other: "./errors.js", otherFile: "./lanyinglog.js" })
+await bundle("push/service_worker.ts", "lanyinglog-sw.js", { format: "iife" })
 await bundleMini()
 await bundleFolder("stores", "stores.js")
 await bundleFolder("stores", "stores.cjs", { format: "cjs" })

@@ -3,7 +3,7 @@
  * (docs/javascript-client.md). All times are in seconds.
  */
 import { type Batch, type Transaction, collect } from "./atomic_write.js"
-import { pause, sleep } from "./backoff.js"
+import { pause, sleep } from "./network/backoff.js"
 import {
   type Draft,
   type Headers,
@@ -16,33 +16,42 @@ import {
   topicToken,
 } from "./batch.js"
 import { type Fields, FrameReader, type Value, encodeFrame, unpack, lastOf } from "./codec.js"
-import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./broadcasts.js"
-import { audiences, broadcasts } from "./broadcasts.js"
-import { IS_MINI, defaultServer, hasTcp, newCanceller, onResume, randomBytes, resume, setUp } from "./platform.js"
-import type { MiniProgram, PlaceStorage, TlsOptions } from "./platform_types.js"
-import { type Template, type Templates, type Translation, templates } from "./templates.js"
-import { type Categories, type Category, type CategoryRules, categories } from "./categories.js"
+import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./push/broadcasts.js"
+import { audiences, broadcasts } from "./push/broadcasts.js"
+import {
+  IS_MINI,
+  defaultServer,
+  hasTcp,
+  newCanceller,
+  onResume,
+  randomBytes,
+  resume,
+  setUp,
+} from "./platform/platform.js"
+import type { MiniProgram, PlaceStorage, TlsOptions } from "./platform/types.js"
+import { type Template, type Templates, type Translation, templates } from "./push/templates.js"
+import { type Categories, type Category, type CategoryRules, categories } from "./push/categories.js"
 import { type Condition, Conflict, UnverifiableCondition, conditionOf, conditionsOf } from "./conditions.js"
-import { Cursor, type StartOption, readPush } from "./cursor.js"
+import { Cursor, type StartOption, readPush } from "./consumer/cursor.js"
 import { LanyingError, type Outcome, badRequest, outcomeUnknown } from "./errors.js"
 import { checkOptions, described, optionsObject, refuseConditions, warnOnce } from "./errors.js"
-import { logOfGroup } from "./group_search.js"
+import { logOfGroup } from "./consumer/group_search.js"
 import { type CountOptions, type HistoryOptions, type HistoryPage, HistoryReads } from "./history.js"
-import { Demand } from "./demand.js"
-import { InflightJobs, readDeliver } from "./inflight.js"
-import { Job } from "./job.js"
-import { type GroupOptions, Jobs, type WorkOptions, groupOptions } from "./worker.js"
-import { Kind, type Credentials, isWeb } from "./connection.js"
-import { Sequencer } from "./sequencer.js"
-import type { Ack, Call } from "./publisher.js"
-import { publishOnce } from "./publish_once.js"
-import { Need, type Servers, awaitSeed, hasBegun } from "./discovery.js"
-import type { NodeFailure, FailureKind } from "./failure.js"
-import { Liveness } from "./liveness.js"
-import type { ClientState, StateListener, StateName } from "./state.js"
+import { Demand } from "./consumer/demand.js"
+import { InflightJobs, readDeliver } from "./consumer/inflight.js"
+import { Job } from "./consumer/job.js"
+import { type GroupOptions, Jobs, type WorkOptions, groupOptions } from "./consumer/worker.js"
+import { Kind, type Credentials, isWeb } from "./network/connection.js"
+import { Sequencer } from "./producer/sequencer.js"
+import type { Ack, Call } from "./producer/publisher.js"
+import { publishOnce } from "./producer/publish_once.js"
+import { Need, type Servers, awaitSeed, hasBegun } from "./network/discovery.js"
+import type { NodeFailure, FailureKind } from "./network/failure.js"
+import { Liveness } from "./network/liveness.js"
+import type { ClientState, StateListener, StateName } from "./network/state.js"
 import { Logs } from "./logs.js"
 import { type LogInfo, MAIN, Routes } from "./routes.js"
-import { type SubscribeOptions, Subscription } from "./subscription.js"
+import { type SubscribeOptions, Subscription } from "./consumer/subscription.js"
 import { type ReplyOptions, type RequestOptions, Requester, replyDraft } from "./replies.js"
 import {
   ROOMS_TABLE,
@@ -53,23 +62,23 @@ import {
   type RosterChange,
   roomTopic,
 } from "./rooms.js"
-import { RowReader } from "./row_reader.js"
+import { RowReader } from "./tables/row_reader.js"
 import { type Change, type PutOptions, Row, type RowPage, changeDraft } from "./rows.js"
-import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./table.js"
-import { type Action, type NotifyOptions, notification, notificationId } from "./notification.js"
+import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./tables/table.js"
+import { type Action, type NotifyOptions, notification, notificationId } from "./push/notification.js"
 import { Presence, type PresenceChange } from "./presence.js"
-import { type Device, type ImportedDevice, type Preferences, Push } from "./push.js"
-import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js"
-import type { DisableOptions, EnableOptions } from "./push_subscription.js"
-import { RowUpdates } from "./updates.js"
-import { Watch, type WatchOptions } from "./watch.js"
+import { type Device, type ImportedDevice, type Preferences, Push } from "./push/push.js"
+import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push/inbox.js"
+import type { DisableOptions, EnableOptions } from "./push/subscription.js"
+import { RowUpdates } from "./tables/updates.js"
+import { Watch, type WatchOptions } from "./tables/watch.js"
 import {
   type WebhookAttempt,
   type WebhookInfo,
   type WebhookOptions,
   type WebhookSettings,
   Webhooks,
-} from "./webhooks.js"
+} from "./push/webhooks.js"
 
 /** `publishMany` splits its messages into segments of this size, which fit the batches of a slow link. */
 const PART_BYTES = 4_000

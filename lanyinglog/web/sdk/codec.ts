@@ -4,7 +4,7 @@
  * Integers above 2^53 are bigints. All others are numbers.
  */
 import { badRequest, damaged, protocolError } from "./errors.js"
-import { toBytes, toText } from "./platform.js"
+import { toBytes, toText } from "./platform/platform.js"
 
 export type Value = null | boolean | number | bigint | string | Uint8Array | Value[] | Fields
 export interface Fields {

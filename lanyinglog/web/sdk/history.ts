@@ -1,13 +1,13 @@
 /** Pages of history, and counts of messages (docs/history.md). A port of `client/history.py`. */
 import { type Message, badBatch, checkFilter, decodeRun } from "./batch.js"
 import { crc32c, pack } from "./codec.js"
-import { Kind, type NodeConnection } from "./connection.js"
-import { readPush } from "./cursor.js"
-import { Need, type Servers } from "./discovery.js"
+import { Kind, type NodeConnection } from "./network/connection.js"
+import { readPush } from "./consumer/cursor.js"
+import { Need, type Servers } from "./network/discovery.js"
 import { type LanyingError, badRequest, described, optionsObject } from "./errors.js"
-import { FRAME_BYTES } from "./link.js"
+import { FRAME_BYTES } from "./network/link.js"
 import type { Logs } from "./logs.js"
-import { RowReader } from "./row_reader.js"
+import { RowReader } from "./tables/row_reader.js"
 import { checkOptions } from "./rows.js"
 
 const PAGE_MESSAGES_MAX = 1_000

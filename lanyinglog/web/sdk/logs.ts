@@ -4,18 +4,18 @@
  * A client assumes that `main` is the only log, so that such a cluster costs it no request. The welcome of `main` has the
  * version of the routes, and they are fetched before a connection with a new version is used.
  */
-import { resetBackoffs } from "./backoff.js"
+import { resetBackoffs } from "./network/backoff.js"
 import type { Draft } from "./batch.js"
 import { type Fields, unpack } from "./codec.js"
 import { type Condition, writeIf } from "./conditions.js"
-import { type Credentials, Kind, type NodeConnection, now } from "./connection.js"
-import { Need, Servers } from "./discovery.js"
+import { type Credentials, Kind, type NodeConnection, now } from "./network/connection.js"
+import { Need, Servers } from "./network/discovery.js"
 import { LanyingError, warn } from "./errors.js"
 import { type Lineage, continues } from "./lineage.js"
-import { whileWanted } from "./pool.js"
-import { type Ack, type Call, Publisher } from "./publisher.js"
+import { whileWanted } from "./network/pool.js"
+import { type Ack, type Call, Publisher } from "./producer/publisher.js"
 import { type LogInfo, MAIN, Routes } from "./routes.js"
-import { StateReporter } from "./state.js"
+import { StateReporter } from "./network/state.js"
 
 /** How long one attempt to refresh the routes takes at most. Whoever still needs them starts another. */
 const REFRESH_S = 3

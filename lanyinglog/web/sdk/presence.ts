@@ -5,12 +5,12 @@
  */
 import { checkFilter } from "./batch.js"
 import { type Frame, crc32c, unpack } from "./codec.js"
-import { Kind, type NodeConnection, checked, now } from "./connection.js"
-import { nextTurn, wake } from "./backoff.js"
-import { type Servers, isPermanent } from "./discovery.js"
+import { Kind, type NodeConnection, checked, now } from "./network/connection.js"
+import { nextTurn, wake } from "./network/backoff.js"
+import { type Servers, isPermanent } from "./network/discovery.js"
 import { LanyingError, damaged } from "./errors.js"
-import { IS_MINI } from "./platform.js"
-import { hold } from "./socket_limit.js"
+import { IS_MINI } from "./platform/platform.js"
+import { hold } from "./network/socket_limit.js"
 
 /** Above 1,000 users, `user` is null, and `online` says whether `count` has risen. */
 export interface PresenceChange {

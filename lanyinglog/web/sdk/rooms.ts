@@ -3,8 +3,8 @@ import { type Draft, topicToken } from "./batch.js"
 import { toBytes } from "./codec.js"
 import { type LanyingError, badRequest, described, optionsObject } from "./errors.js"
 import { type Row, changeDraft, checkOptions } from "./rows.js"
-import type { Table } from "./table.js"
-import type { Watch, WatchOptions } from "./watch.js"
+import type { Table } from "./tables/table.js"
+import type { Watch, WatchOptions } from "./tables/watch.js"
 
 export const ROOMS_TABLE = "push.rooms"
 /** So many memberships fit into a batch. */

@@ -2,7 +2,7 @@
 import { type Draft, type Headers, type Payload, draftOf } from "./batch.js"
 import { toBytes } from "./codec.js"
 import { badRequest, checkOptions as warnOfOptions, optionsObject, refuseConditions } from "./errors.js"
-import { toLenientText } from "./platform.js"
+import { toLenientText } from "./platform/platform.js"
 
 const KEY_BYTES_MAX = 400
 const NAME_BYTES_MAX = 64

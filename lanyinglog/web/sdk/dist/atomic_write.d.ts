@@ -1,8 +1,8 @@
 /** Collects the messages, changes and conditions of a batch or a transaction while the program's function runs. */
 import { type Draft, type MessageOptions, type Payload } from "./batch.js";
 import { type Condition } from "./conditions.js";
-import type { Job } from "./job.js";
-import { type NotifyOptions } from "./notification.js";
+import type { Job } from "./consumer/job.js";
+import { type NotifyOptions } from "./push/notification.js";
 import { type ReplyOptions } from "./replies.js";
 import { type RoleOptions, type Users } from "./rooms.js";
 import { type PutOptions } from "./rows.js";

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 44237a6201ebfd29 */
+/* lanyinglog, Apache-2.0, sources 178d6bbde22c3c80 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -6,33 +6,33 @@
 import { type Batch, type Transaction } from "./atomic_write.js";
 import { type Headers, Message, type MessageOptions, type Payload, topicToken } from "./batch.js";
 import { type Fields, type Value } from "./codec.js";
-import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./broadcasts.js";
-import type { MiniProgram, PlaceStorage, TlsOptions } from "./platform_types.js";
-import { type Template, type Templates, type Translation } from "./templates.js";
-import { type Categories, type Category, type CategoryRules } from "./categories.js";
+import { type Audiences, type Broadcast, type BroadcastOptions, type Broadcasts } from "./push/broadcasts.js";
+import type { MiniProgram, PlaceStorage, TlsOptions } from "./platform/types.js";
+import { type Template, type Templates, type Translation } from "./push/templates.js";
+import { type Categories, type Category, type CategoryRules } from "./push/categories.js";
 import { type Condition, Conflict, UnverifiableCondition } from "./conditions.js";
-import { type StartOption } from "./cursor.js";
+import { type StartOption } from "./consumer/cursor.js";
 import { LanyingError, type Outcome } from "./errors.js";
 import { type CountOptions, type HistoryOptions, type HistoryPage } from "./history.js";
-import { Job } from "./job.js";
-import { type GroupOptions, Jobs, type WorkOptions } from "./worker.js";
-import { type Credentials } from "./connection.js";
-import type { Ack } from "./publisher.js";
-import type { NodeFailure, FailureKind } from "./failure.js";
-import type { ClientState, StateListener, StateName } from "./state.js";
+import { Job } from "./consumer/job.js";
+import { type GroupOptions, Jobs, type WorkOptions } from "./consumer/worker.js";
+import { type Credentials } from "./network/connection.js";
+import type { Ack } from "./producer/publisher.js";
+import type { NodeFailure, FailureKind } from "./network/failure.js";
+import type { ClientState, StateListener, StateName } from "./network/state.js";
 import { type LogInfo } from "./routes.js";
-import { type SubscribeOptions, Subscription } from "./subscription.js";
+import { type SubscribeOptions, Subscription } from "./consumer/subscription.js";
 import { type ReplyOptions, type RequestOptions } from "./replies.js";
 import { type RoleOptions, type RoomMember, type RoomWatch, Rooms, type RosterChange, roomTopic } from "./rooms.js";
 import { type Change, type PutOptions, Row, type RowPage } from "./rows.js";
-import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./table.js";
-import { type Action, type NotifyOptions, notification } from "./notification.js";
+import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./tables/table.js";
+import { type Action, type NotifyOptions, notification } from "./push/notification.js";
 import { Presence, type PresenceChange } from "./presence.js";
-import { type Device, type ImportedDevice, type Preferences, Push } from "./push.js";
-import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push_inbox.js";
-import type { DisableOptions, EnableOptions } from "./push_subscription.js";
-import { Watch, type WatchOptions } from "./watch.js";
-import { type WebhookAttempt, type WebhookInfo, type WebhookOptions, type WebhookSettings, Webhooks } from "./webhooks.js";
+import { type Device, type ImportedDevice, type Preferences, Push } from "./push/push.js";
+import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push/inbox.js";
+import type { DisableOptions, EnableOptions } from "./push/subscription.js";
+import { Watch, type WatchOptions } from "./tables/watch.js";
+import { type WebhookAttempt, type WebhookInfo, type WebhookOptions, type WebhookSettings, Webhooks } from "./push/webhooks.js";
 export interface ConnectOptions extends Credentials {
     /** How many seconds a call retries before it fails. */
     timeout?: number;

@@ -1,4 +1,4 @@
-import { toBytes, toText } from "./platform.js";
+import { toBytes, toText } from "./platform/platform.js";
 export type Value = null | boolean | number | bigint | string | Uint8Array | Value[] | Fields;
 export interface Fields {
     [name: string]: Value;

@@ -1,7 +1,7 @@
 /** Pages of history, and counts of messages (docs/history.md). A port of `client/history.py`. */
 import { type Message } from "./batch.js";
 import type { Logs } from "./logs.js";
-import { RowReader } from "./row_reader.js";
+import { RowReader } from "./tables/row_reader.js";
 /** Consecutive matching messages, the oldest first. */
 export interface HistoryPage {
     messages: Message[];

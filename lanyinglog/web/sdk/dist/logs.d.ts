@@ -1,12 +1,12 @@
 import type { Draft } from "./batch.js";
 import { type Fields } from "./codec.js";
 import { type Condition } from "./conditions.js";
-import { type Credentials, type NodeConnection } from "./connection.js";
-import { Servers } from "./discovery.js";
+import { type Credentials, type NodeConnection } from "./network/connection.js";
+import { Servers } from "./network/discovery.js";
 import { LanyingError } from "./errors.js";
-import { type Ack, type Call, Publisher } from "./publisher.js";
+import { type Ack, type Call, Publisher } from "./producer/publisher.js";
 import { Routes } from "./routes.js";
-import { StateReporter } from "./state.js";
+import { StateReporter } from "./network/state.js";
 export declare const unknownLog: (name: string, what?: string) => LanyingError;
 export declare class Logs {
     private readonly _credentials;

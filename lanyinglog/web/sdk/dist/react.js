@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 44237a6201ebfd29 */
+/* lanyinglog, Apache-2.0, sources 178d6bbde22c3c80 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -1,7 +1,7 @@
 /** Request and reply, with the headers and rules of `client/request_reply.py`. */
 import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.js";
 import type { Logs } from "./logs.js";
-import type { Ack } from "./publisher.js";
+import type { Ack } from "./producer/publisher.js";
 export interface RequestOptions extends MessageOptions {
     /** Where the reply comes. A client with limited rights names a topic that it may read. */
     replyTopic?: string;

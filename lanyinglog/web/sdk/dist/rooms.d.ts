@@ -1,6 +1,6 @@
 /** `client.rooms`: who is in which room. It follows format/rooms.py, which describes the rows. */
 import { type Draft } from "./batch.js";
-import type { WatchOptions } from "./watch.js";
+import type { WatchOptions } from "./tables/watch.js";
 export declare const ROOMS_TABLE = "push.rooms";
 /** An event of a watch: since message `seq`, `user` has `role` in `room`, or is `removed` from it. */
 export interface RoomMember {

@@ -1,0 +1,82 @@
+/**
+ * What a client has learnt about its link to the cluster, from how its connections behave. No I/O.
+ *
+ * A port of `client/network/link_quality.py`, which explains the rules. On a slow link frames are small, and a ping may
+ * wait behind them.
+ */
+import { now } from "../platform/platform.js";
+export { now };
+/** The size of a small frame. It takes 1.6 s at 20 kbit/s. */
+export declare const FRAME_BYTES: number;
+export declare const MEMORY_S = 60;
+/** A connection that carries this much has room for any frame. */
+export declare const PROVEN_BYTES: number;
+export declare const SLOW_BYTES_S = 32000;
+/** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
+export declare const ACTIVE_S = 5;
+/** Tells whether one transfer trickles. */
+export declare class TransferMeter {
+    private readonly _wasSlow;
+    private _bytes;
+    private _since;
+    private _slowSteps;
+    /** Of those steps together. */
+    private _slowBytes;
+    private _slowS;
+    /** On a link that `wasSlow`, one slow step is enough: a browser sees few steps of a small frame. */
+    constructor(_wasSlow?: boolean);
+    /** Records that `size` more bytes have arrived, `seconds` after the last step. Returns `isSlow`. */
+    add(size: number, seconds?: number): boolean;
+    /** The rate of a transfer that `isSlow`. */
+    get _bytesS(): number;
+    get isSlow(): boolean;
+}
+export interface Suspect {
+    /** A connection to `address` is late, and counts as silent at `silentAt`. This one may show that it is alive. */
+    doubt?(address: string, silentAt: number): void;
+    closeIfQuiet(silentS: number): void;
+}
+export declare class Link {
+    /** The shorter time of the last two handshakes or HTTP requests. One slow answer says nothing about the link. */
+    _answeredInS: number;
+    private _lastAnswerS;
+    /** The open connections and event streams, which tend to die together, as after a change of network. */
+    readonly suspects: Set<Suspect>;
+    /** Whether the last node was heard over the browser's network. Otherwise its being offline says nothing. */
+    _needsNetwork: boolean;
+    private _smallUntil;
+    private _slowUntil;
+    private _bytesS;
+    /** The number of successive connections that have broken, and when the last one did. */
+    private _breaks;
+    private _brokeAt;
+    private _replacements;
+    private _spareAt;
+    private _countedAt;
+    private _othersTriedAt;
+    get _wantsSmallFrames(): boolean;
+    /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
+    get _queueS(): number;
+    /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
+    answerS(timeouts: number): number;
+    /** The seconds that HTTP adds to that. */
+    get patience(): number;
+    /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
+    suspectAll(silentS: number): void;
+    noteAnswer(seconds: number): void;
+    get _replacingIsFutile(): boolean;
+    /** Whether one more spare of a silent connection's server would show that replacing is futile. */
+    get _isReplacingOften(): boolean;
+    private get _hasRecentSpare();
+    /** A connection is silent, although its server has answered on a spare one. */
+    _noteSpare(usedSince: number): void;
+    /** A replacement has helped, or keeping a silent connection has not. */
+    _allowReplacing(): void;
+    /** An edge has answered late. Others may have recovered, so they are tried once in each `EDGE_KEPT_S`. */
+    _noteLateEdge(): void;
+    _noteTrickle(meter: TransferMeter): void;
+    /** A connection was lost while a frame was on its way. */
+    _noteBreak(openedAt: number): void;
+    /** One connection has carried `size` bytes, at least `PROVEN_BYTES`, in `seconds`. */
+    noteCarried(size: number, seconds: number): void;
+}

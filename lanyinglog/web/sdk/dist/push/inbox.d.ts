@@ -1,0 +1,43 @@
+/** A user's inbox as a list, and as an async iterator of what is unread, oldest first, and then what arrives. */
+import type { Action } from "./notification.js";
+import type { Canceller, Signal } from "../platform/types.js";
+import { type Http } from "./http.js";
+export interface InboxOptions {
+    /** How many seconds the iterator, and an entry's `confirm` and `open`, wait for a node. The default is for ever. */
+    timeout?: number;
+    /** An `AbortSignal` that closes the inbox. */
+    signal?: Signal;
+    /** Called once everything that was unread at the start has been yielded, and again after each reconnect. */
+    onCurrent?: () => void;
+    /** Called when an entry that was yielded is read, here or on another device, or is replaced or cancelled. */
+    onRemoved?: (id: string) => void;
+}
+export interface InboxEntry {
+    id: string;
+    title: string;
+    body?: string;
+    url?: string;
+    data?: Record<string, unknown>;
+    category?: string;
+    /** It replaces an earlier entry with the same key. */
+    collapse?: string;
+    image?: string;
+    actions?: Action[];
+    broadcast: boolean;
+    time: Date;
+    /** Marks it as read. No device is woken for it afterwards, and no later `inbox()` yields it. */
+    confirm(): Promise<void>;
+    /** Like `confirm`, and reports that the user opened it, or its button with the id `action`. */
+    open(action?: string): Promise<void>;
+}
+export interface ListedEntry extends InboxEntry {
+    /** Whether it had been read, on any device, when it was listed. */
+    read: boolean;
+}
+export interface NotificationsOptions {
+    /** How many seconds the call, and an entry's `confirm` and `open`, wait for a node. The default is the client's. */
+    timeout?: number;
+}
+export declare function listInbox(http: Http, { timeout }: NotificationsOptions): Promise<ListedEntry[]>;
+/** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
+export declare function followInbox(http: Http, options: InboxOptions, closed: Canceller): AsyncGenerator<InboxEntry, void, undefined>;

@@ -1,7 +1,0 @@
-/**
- * The entry of `lanyinglog-push.js`, which `client.push` loads on first use. Its imports of `errors.js` come from
- * `lanyinglog.js`, so they are limited to what `client.ts` exports.
- */
-export { Http } from "./push_http.js";
-export { followInbox, listInbox } from "./push_inbox.js";
-export { disable, enable } from "./push_subscription.js";

@@ -1,4 +1,0 @@
-import type { Signal } from "./platform_types.js";
-import type * as Bundle from "./push_bundle.js";
-/** Throws the browser's last error after `timeout`, or when `signal` is aborted. */
-export declare function loadPushCode(timeout: number, signal: Signal): Promise<typeof Bundle>;

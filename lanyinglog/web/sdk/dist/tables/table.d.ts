@@ -1,0 +1,74 @@
+/** `Table`: the newest value for each key. Changes are published like messages, and any node answers reads. */
+import type { Payload } from "../batch.js";
+import type { Ack } from "../producer/publisher.js";
+import { type PutOptions, type Row, type RowPage } from "../rows.js";
+import { Watch, type WatchOptions } from "./watch.js";
+export interface WriteOptions {
+    /** Throws `Conflict`, and changes nothing, unless the row has this seq, or for 0 does not exist. */
+    ifSeq?: number;
+    timeout?: number;
+}
+export interface IncrementOptions {
+    /** Throws `Conflict`, and changes nothing, if the sum would be below this. */
+    min?: number | bigint;
+    timeout?: number;
+}
+export interface ReadOptions {
+    /** Includes every write that was acknowledged to any client before the call. It costs a round trip to the leader. */
+    linearizable?: boolean;
+    /** Includes every write up to this seq, for example one that another program has passed on. */
+    minSeq?: number;
+    timeout?: number;
+}
+/**
+ * A replicated key-value store with a change feed. A read includes all that this client has written or read before,
+ * and the commits of its jobs and messages. It may lack other clients' latest writes, unless its options ask for them.
+ */
+export declare class Table {
+    readonly name: string;
+    private readonly _servers;
+    private readonly _reader;
+    private readonly _publish;
+    private readonly _timeout;
+    private readonly _updates;
+    /** Sets the row of `key`. It is durable, ordered and retried as in `publish`, with the same errors. */
+    put(key: string, value: Payload, options?: PutOptions & WriteOptions): Promise<Ack>;
+    /** Deletes the row of `key`, if there is one. */
+    delete(key: string, options?: WriteOptions): Promise<Ack>;
+    private _change;
+    /**
+     * Adds `by`, or 1, to the whole number in the row, and returns the sum that this call made, as a bigint if `by` is
+     * one. A missing row counts as 0. Throws `sum_unknown` if it has added, but can't tell the sum.
+     */
+    increment(key: string, by?: number, options?: IncrementOptions): Promise<number>;
+    increment(key: string, by: bigint, options?: IncrementOptions): Promise<bigint>;
+    /**
+     * Sets the row to `change(row)`, and starts again if another writer comes in between. `change` gets null if there is
+     * no row, and returns null to delete it. It may be called several times. If it throws, nothing is written. Throws
+     * `Conflict` if no attempt wins within `timeout`. A client's updates of one row take turns.
+     */
+    update(key: string, change: (row: Row | null) => Payload | null | Promise<Payload | null>, options?: PutOptions & {
+        timeout?: number;
+    }): Promise<Ack>;
+    /** Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay. */
+    drop(options?: {
+        timeout?: number;
+    }): Promise<number>;
+    /** For the audit trail. It goes unrecorded if the node is too old, or the client may write only some rows. */
+    private _announceDrop;
+    /** Returns the row of `key`, or null. Concurrent gets share requests. */
+    get(key: string, options?: ReadOptions): Promise<Row | null>;
+    /** Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. */
+    getMany(keys: Iterable<string>, options?: ReadOptions): Promise<Map<string, Row>>;
+    /** Returns up to `limit` rows whose keys begin with `prefix`. Unless its `after` is null, pass that to continue. */
+    page(prefix?: string, options?: ReadOptions & {
+        after?: string | null;
+        limit?: number;
+    }): Promise<RowPage>;
+    /** Yields the rows whose keys begin with `prefix`, sorted by key. A later page may be as of a later seq. */
+    scan(prefix?: string, options?: ReadOptions): AsyncGenerator<Row, void, undefined>;
+    /** Yields every current row whose key begins with `prefix`, and then each change. `row.deleted` marks a delete. */
+    watch(prefix?: string, options?: WatchOptions): Watch;
+    /** The seq that a read must include, and its timeout. */
+    private _begin;
+}

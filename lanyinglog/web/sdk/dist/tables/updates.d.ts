@@ -1,0 +1,27 @@
+/** Retries a read and a conditional write of one row. It follows client/tables/updates.py, which gives the reasons. */
+import type { Draft } from "../batch.js";
+import { type Condition, type Increment } from "../conditions.js";
+import type { Logs } from "../logs.js";
+import type { Ack } from "../producer/publisher.js";
+import type { Row } from "../rows.js";
+type Publish = (drafts: Draft[], conditions: Condition[]) => Promise<Ack[]>;
+interface ReadableTable {
+    name: string;
+    get(key: string, options: {
+        linearizable: boolean;
+        timeout: number;
+    }): Promise<Row | null>;
+}
+export declare class RowUpdates {
+    private readonly _logs;
+    private readonly _timeout;
+    /** A row is here only while a call updates it. */
+    private readonly _turns;
+    constructor(_logs: Logs, _timeout: number);
+    _noteIncrements(conditions: (Condition | Increment)[]): void;
+    /** `decide` returns the write, whose first condition must be on the row. */
+    run<T>(table: ReadableTable, key: string, fixedTimeout: number | undefined, decide: (row: Row | null) => Promise<(publish: Publish) => Promise<T>>): Promise<T>;
+    /** Resolves when it is the caller's turn, or at the deadline. The caller must call the function to leave. */
+    private _takeTurn;
+}
+export {};

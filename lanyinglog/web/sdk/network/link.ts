@@ -1,0 +1,168 @@
+/**
+ * What a client has learnt about its link to the cluster, from how its connections behave. No I/O.
+ *
+ * A port of `client/network/link_quality.py`, which explains the rules. On a slow link frames are small, and a ping may
+ * wait behind them.
+ */
+import { now } from "../platform/platform.js"
+
+export { now }
+
+/** The size of a small frame. It takes 1.6 s at 20 kbit/s. */
+export const FRAME_BYTES = 4 << 10
+export const MEMORY_S = 60
+/** A connection that carries this much has room for any frame. */
+export const PROVEN_BYTES = 2 << 20
+export const SLOW_BYTES_S = 32_000
+const STEP_S = 0.025
+const SLOW_STEPS = 4
+/** What may be queued ahead of a ping on a slow link. */
+const QUEUE_BYTES = 16 << 10
+const QUEUE_S_MAX = 8
+/** What HTTP, which has no ping, adds to its timeouts on a slow link. */
+const SLOW_HTTP_S = 14
+const BREAKS_MAX = 2
+const REPLACEMENTS_MAX = 3
+const REPLACEMENTS_APART_S = 8
+const EDGE_KEPT_S = 20
+const EDGE_MOVES = 2
+/** A node waits up to 2 s for a pusher before it answers. */
+const ANSWER_S_MIN = 2.5
+/** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
+export const ACTIVE_S = 5
+
+/** Tells whether one transfer trickles. */
+export class TransferMeter {
+  private _bytes = 0
+  private _since = now()
+  private _slowSteps = 0
+  /** Of those steps together. */
+  private _slowBytes = 0
+  private _slowS = 0
+
+  /** On a link that `wasSlow`, one slow step is enough: a browser sees few steps of a small frame. */
+  constructor(private readonly _wasSlow = false) {}
+
+  /** Records that `size` more bytes have arrived, `seconds` after the last step. Returns `isSlow`. */
+  add(size: number, seconds = now() - this._since): boolean {
+    this._bytes += size
+    if (seconds >= STEP_S) {
+      if (this._bytes < SLOW_BYTES_S * seconds) {
+        this._slowSteps++
+        this._slowBytes += this._bytes
+        this._slowS += seconds
+      } else this._slowSteps = this._slowBytes = this._slowS = 0
+      this._bytes = 0
+      this._since += seconds
+    }
+    return this.isSlow
+  }
+  /** The rate of a transfer that `isSlow`. */
+  get _bytesS(): number {
+    return this._slowBytes / this._slowS
+  }
+  get isSlow(): boolean {
+    return this._slowSteps >= (this._wasSlow ? 1 : SLOW_STEPS)
+  }
+}
+
+export interface Suspect {
+  /** A connection to `address` is late, and counts as silent at `silentAt`. This one may show that it is alive. */
+  doubt?(address: string, silentAt: number): void
+  closeIfQuiet(silentS: number): void
+}
+
+export class Link {
+  /** The shorter time of the last two handshakes or HTTP requests. One slow answer says nothing about the link. */
+  _answeredInS = 0
+  private _lastAnswerS = Infinity
+  /** The open connections and event streams, which tend to die together, as after a change of network. */
+  readonly suspects = new Set<Suspect>()
+  /** Whether the last node was heard over the browser's network. Otherwise its being offline says nothing. */
+  _needsNetwork = false
+  private _smallUntil = 0
+  private _slowUntil = 0
+  private _bytesS = 0
+  /** The number of successive connections that have broken, and when the last one did. */
+  private _breaks = 0
+  private _brokeAt = 0
+  private _replacements = 0
+  private _spareAt = 0
+  private _countedAt = 0
+  private _othersTriedAt = -Infinity
+
+  get _wantsSmallFrames(): boolean {
+    return now() < this._smallUntil
+  }
+  /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
+  get _queueS(): number {
+    if (now() >= this._slowUntil) return 0
+    return Math.min(QUEUE_BYTES / this._bytesS, QUEUE_S_MAX)
+  }
+
+  /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
+  answerS(timeouts: number): number {
+    return Math.max(ANSWER_S_MIN, 2 * this._answeredInS) * 2 ** Math.max(0, timeouts - 2)
+  }
+  /** The seconds that HTTP adds to that. */
+  get patience(): number {
+    return this._queueS ? SLOW_HTTP_S : 0
+  }
+  /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
+  suspectAll(silentS: number): void {
+    for (const suspect of this.suspects) suspect.closeIfQuiet(silentS)
+  }
+
+  noteAnswer(seconds: number): void {
+    this._answeredInS = Math.min(seconds, this._lastAnswerS)
+    this._lastAnswerS = seconds
+  }
+  get _replacingIsFutile(): boolean {
+    return this._replacements > REPLACEMENTS_MAX
+  }
+  /** Whether one more spare of a silent connection's server would show that replacing is futile. */
+  get _isReplacingOften(): boolean {
+    return this._replacements >= REPLACEMENTS_MAX && this._hasRecentSpare
+  }
+  private get _hasRecentSpare(): boolean {
+    return now() - this._spareAt <= REPLACEMENTS_APART_S + this._queueS
+  }
+  /** A connection is silent, although its server has answered on a spare one. */
+  _noteSpare(usedSince: number): void {
+    if (!this._hasRecentSpare) this._replacements = 0
+    if (usedSince >= this._countedAt || !this._replacements) {
+      this._replacements++
+      this._countedAt = now()
+    }
+    this._spareAt = now()
+  }
+  /** A replacement has helped, or keeping a silent connection has not. */
+  _allowReplacing(): void {
+    this._replacements = 0
+  }
+  /** An edge has answered late. Others may have recovered, so they are tried once in each `EDGE_KEPT_S`. */
+  _noteLateEdge(): void {
+    if (now() - this._othersTriedAt <= EDGE_KEPT_S) return
+    this._othersTriedAt = now()
+    this._replacements = REPLACEMENTS_MAX - EDGE_MOVES
+    this._countedAt = 0
+  }
+  _noteTrickle(meter: TransferMeter): void {
+    this._bytesS = meter._bytesS
+    this._smallUntil = this._slowUntil = now() + MEMORY_S
+  }
+  /** A connection was lost while a frame was on its way. */
+  _noteBreak(openedAt: number): void {
+    if (openedAt >= this._brokeAt) {
+      if (now() - this._brokeAt > MEMORY_S) this._breaks = 0
+      this._breaks++
+      this._brokeAt = now()
+    }
+    if (this._breaks >= BREAKS_MAX) this._smallUntil = now() + MEMORY_S
+  }
+  /** One connection has carried `size` bytes, at least `PROVEN_BYTES`, in `seconds`. */
+  noteCarried(size: number, seconds: number): void {
+    this._breaks = 0
+    if (size >= 2 * SLOW_BYTES_S * seconds) this._smallUntil = this._slowUntil = 0
+  }
+}

@@ -1,0 +1,10 @@
+/** Combines abort signals, also where the platform has no `AbortSignal.any`. */
+import type { Canceller, Signal } from "./types.js"
+
+/** Aborts `controller` with `signal`. Returns a function that undoes this. */
+export function follow(signal: Signal, controller: Canceller): () => void {
+  const abort = () => controller.abort()
+  if (signal.aborted) abort()
+  signal.addEventListener("abort", abort)
+  return () => signal.removeEventListener("abort", abort)
+}

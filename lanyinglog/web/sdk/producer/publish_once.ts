@@ -1,0 +1,48 @@
+/** Publishes a batch whose producer id is derived from its name and content, so that the log detects a repetition. */
+import { type Draft, badBatch, encodeBatch, encodeRuns } from "../batch.js"
+import { type Frame, join, pack, toBytes, unpack, lastOf } from "../codec.js"
+import { type Attempt, type Condition, writeIf } from "../conditions.js"
+import { Kind } from "../network/connection.js"
+import { badRequest } from "../errors.js"
+import type { Logs } from "../logs.js"
+import { sha256 } from "../platform/platform.js"
+import { type Ack, acksOf } from "./publisher.js"
+import { compareKeys } from "../rows.js"
+
+const idOf = async (...parts: Uint8Array[]) => (await sha256(join(parts))).subarray(0, 16)
+
+/** So that equal messages have equal bytes. */
+function withSortedHeaders(draft: Draft): Draft {
+  const pairs = draft.headers && Object.entries(unpack(draft.headers) as object)
+  const headers = pairs && pack(Object.fromEntries(pairs.sort(([one], [other]) => compareKeys(one, other))))
+  return { ...draft, headers, untyped: undefined }
+}
+
+/** Stores `drafts`, unless the log has a batch of the same `name` and `identity`. */
+export async function publishOnce(
+  logs: Logs,
+  name: string,
+  drafts: Draft[],
+  identity: Draft[],
+  conditions: Condition[],
+  timeout: number,
+): Promise<Ack[]> {
+  if (!name || typeof name !== "string") throw badRequest('give each batch a unique name, like "import-7"')
+  if (!drafts.length) throw badRequest("publishOnce needs a message, a put or a delete")
+  const { topic } = drafts[0]
+  const { seen } = logs.serversOf(logs.routes.logOfBatch(drafts))
+  const content = encodeBatch(new Uint8Array(16), 1, encodeRuns(identity.map(withSortedHeaders)))
+  const producer = await idOf(await sha256(toBytes(name)), content)
+  // A refusal then answers only the repetitions that have the same conditions.
+  const attempt: Attempt = [await idOf(producer, pack(conditions)), 1]
+  const write = async (encoded?: Uint8Array) => {
+    const batch = encodeBatch(producer, 1, encodeRuns(drafts), encoded)
+    if (batch.length > 1 << 20) throw badBatch("a batch exceeds 1 MiB") // no node would answer it
+    const [log, header] = await logs.askFor(topic, Kind.publish, {}, timeout, [batch])
+    const acks = acksOf({ header } as Frame, log)
+    const { seen } = logs.serversOf(log)
+    seen.note(seen.lineage, lastOf(acks)!.seq)
+    return acks
+  }
+  return writeIf(conditions, drafts, seen, write, attempt)
+}

@@ -1,7 +1,0 @@
-/** In place of `push_subscription.ts`: an app has no Web Push, so both calls throw. */
-import { askToNotify } from "./platform.js"
-
-export type EnableOptions = object
-export type DisableOptions = object
-export const enable = (_http: unknown, _options: object) => askToNotify()
-export const disable = enable

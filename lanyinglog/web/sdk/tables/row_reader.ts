@@ -1,0 +1,238 @@
+/**
+ * Sends a client's reads of tables and of history over one connection, to any node, without waiting for earlier replies.
+ *
+ * The connection opens with the first read, and `IdleTimer` may close it. If the node fails, all unanswered reads go to
+ * another. A read that needs a newer token, or a node that is further ahead, opens the next connection, and the old one
+ * serves the other reads until then.
+ *
+ * In an app, which has few sockets, a read first tries the connection of the subscriptions.
+ *
+ * On a slow link, a scan asks for as many rows as fit into a small frame, judging by the connection's last page.
+ *
+ * Concurrent gets with the same table and options share one request. If that is refused, each is sent again alone, so a
+ * caller gets only its own error.
+ */
+import type { Headers } from "../batch.js"
+import { crc32c, pack, unpack } from "../codec.js"
+import { Kind, type NodeConnection } from "../network/connection.js"
+import { type Servers, isPermanent } from "../network/discovery.js"
+import { LanyingError, damaged, notSent } from "../errors.js"
+import { kindOf, newFailure } from "../network/failure.js"
+import { IdleTimer } from "../network/idle_timer.js"
+import type { Lineage } from "../lineage.js"
+import { FRAME_BYTES } from "../network/link.js"
+import { IS_MINI, afterIo, inMicrotask, now } from "../platform/platform.js"
+import { ROWS_MAX, Row, type RowPage, compareKeys } from "../rows.js"
+
+/** The longest delay of a timer. A longer one would fire at once. */
+const TIMER_MS_MAX = 2 ** 31 - 1
+/** On a slow link, a page has at most this many times the rows of the last one, because the next rows may be larger. */
+const GROWTH_MAX = 4
+/** The most gets in one request. With more in flight, the node answers one request while the client reads another. */
+const MERGED_MAX = 128
+/** How long a read after a job of a further log waits for the leader of `main`. */
+const LEADER_S_MAX = 1
+
+/** A get if it has `keys`, and otherwise a scan. */
+export interface RowQuery {
+  table: string
+  keys?: string[]
+  prefix?: string
+  after?: string | null
+  limit?: number
+  minSeq?: number
+  /** Reads what this message has put, which later writes may have replaced. */
+  put_seq?: number
+}
+/** One attempt at a read, which must be as new as the message `seenSeq`. */
+type Ask<T> = (conn: NodeConnection, seenSeq: number) => Promise<T>
+type Get = [key: string, resolve: (row: Row | null) => void, reject: (error: unknown) => void]
+type WireRow = [key: string, value: Uint8Array, seq: number, timestamp: bigint, headers: Headers]
+
+export class RowReader {
+  private _opening: Promise<void> | null = null
+  private _conn: NodeConnection | null = null
+  private _learning?: Promise<void>
+  /** How many connections have begun to open, and which of them `_conn` is. */
+  private _openings = 0
+  private _connNumber = 0
+  /** For a scan on a slow link. */
+  private _rowsMax = 1
+  /** For each read in progress, whether its caller still waits. */
+  private readonly _calls = new Set<() => boolean>()
+  /** The gets that are not sent yet, by table and options. */
+  private readonly _gets = new Map<string, Get[]>()
+  private readonly _idleTimer = new IdleTimer(() => this._conn?.close())
+
+  constructor(private readonly _servers: Servers) {}
+
+  /** The row of `key`, which is no older than anything the client has seen. */
+  get(table: string, key: string, minSeq: number, timeout: number): Promise<Row | null> {
+    const kind = `${table} ${minSeq} ${timeout}`
+    let gets = this._gets.get(kind)!
+    if (!gets) {
+      this._gets.set(kind, (gets = []))
+      // A busy server also waits for the gets of its other requests that have arrived.
+      const soon = this._calls.size ? afterIo : inMicrotask
+      soon(() => {
+        this._gets.delete(kind)
+        this._send({ table, minSeq }, timeout, gets, this._conn?.link._wantsSmallFrames ? 1 : MERGED_MAX)
+      })
+    }
+    return new Promise((resolve, reject) => gets.push([key, resolve, reject]))
+  }
+
+  /** Sends `gets` in requests of `mergedMax`. Those that a reply has no room for go again, with fewer others. */
+  private _send(query: RowQuery, timeout: number, gets: Get[], mergedMax: number): void {
+    for (let at = 0; at < gets.length; at += mergedMax) {
+      const some = gets.slice(at, at + mergedMax)
+      const isMerged = some.length > 1
+      const ask: Ask<Omit<RowPage, "seq">> = (conn, seq) =>
+        this._ask(conn, { ...query, keys: some.map(([key]) => key) }, seq).catch((error) => {
+          if (!isMerged || !(isPermanent(error) || error.code === "store")) throw error
+          return { rows: [], after: "" } // one key may be the cause, so each goes again alone
+        })
+      this.read("tables", timeout, ask).then(
+        ({ rows, after }) => {
+          const found = new Map(rows.map((row) => [row.key, row]))
+          const taken = new Set<Row>()
+          const left = some.filter(([key, resolve]) => {
+            if (isMerged && after !== null && compareKeys(key, after) > 0) return true
+            let row = found.get(key)
+            // A caller may change its row.
+            if (taken.has(row!)) row = new Row(key, row!.value.slice(), row!.seq, row!.timestamp, { ...row!.headers })
+            if (row) taken.add(row)
+            resolve(row ?? null)
+          })
+          this._send(query, timeout, left, some.length - left.length || 1)
+        },
+        (error) => some.forEach(([, , reject]) => reject(error)),
+      )
+    }
+  }
+
+  /** A page that is no older than anything the client has seen, and the eras of the log that it is from. */
+  readPage(query: RowQuery, timeout: number, wanted?: () => boolean): Promise<[RowPage, Lineage]> {
+    return this.read("tables", timeout, async (conn, seq) => [await this._ask(conn, query, seq), conn.lineage], wanted)
+  }
+
+  /** Calls `ask` with one connection after another, until it has a result or a permanent error. */
+  async read<T>(feature: string, timeout: number, ask: Ask<T>, wanted = () => true): Promise<T> {
+    let timer: ReturnType<typeof setTimeout> | undefined
+    let isOver = false
+    const late = new Promise<never>((_, reject) => {
+      let conn: NodeConnection | null
+      const deadline = IS_MINI ? now() + timeout : 0
+      const fail = () => {
+        // Timers count the time in the background.
+        if (IS_MINI && now() < deadline) timer = setTimeout(fail, Math.min(1000 * (deadline - now()), TIMER_MS_MAX))
+        else if ((conn ??= this._conn)?._isTrickling)
+          timer = setTimeout(fail, 1000) // the node has answered: the rest is coming
+        else reject(this._servers.unavailable(timeout, "definite"))
+      }
+      timer = setTimeout(fail, Math.min(1000 * timeout, TIMER_MS_MAX))
+    })
+    const waits = () => !isOver && wanted()
+    this._calls.add(waits)
+    this._idleTimer._stop()
+    try {
+      if (this._servers.seen._hasForeignJob) this._learning = this._learnNewest(timeout).catch(() => {})
+      return await Promise.race([late, this._retry(feature, ask, waits)])
+    } finally {
+      this._calls.delete(waits)
+      if (!this._calls.size && this._servers._closesIdle) this._idleTimer._start()
+      isOver = true
+      clearTimeout(timer)
+    }
+  }
+
+  /** The seq of a further log's job says nothing about `main`. Without a leader, reads go on, because that log does. */
+  private async _learnNewest(readTimeout: number): Promise<void> {
+    const { seen } = this._servers
+    seen._hasForeignJob = false
+    const { last_seq } = await this._servers.ask(Kind.newest, {}, Math.min(LEADER_S_MAX, readTimeout / 2))
+    seen.note(seen.lineage, last_seq as number)
+  }
+
+  private async _retry<T>(feature: string, ask: Ask<T>, wanted: () => boolean): Promise<T> {
+    if (this._learning) await this._learning
+    const earlier = this._openings // their tokens may lack a right that the user has now
+    let failed: NodeConnection | undefined
+    if (IS_MINI && !this._conn?.isOpen) {
+      const shared = this._servers.pool.newest
+      if (shared?.isOpen && !shared.link._wantsSmallFrames)
+        try {
+          return await ask(shared, this._seenSeq(shared, feature))
+        } catch (error) {
+          if (isPermanent(error) && !this._servers._mayGainRight(error)) throw error
+        }
+    }
+    for (const backoff = this._servers.backoff(true); wanted(); await backoff.wait()) {
+      if (!this._conn?.isOpen || this._conn === failed)
+        await (this._opening ??= this._connect().finally(() => (this._opening = null)))
+      const conn = this._conn
+      if (!conn || conn === failed || !conn.isOpen || (IS_MINI && conn.isDraining)) continue
+      const hasNewToken = this._connNumber > earlier
+      try {
+        conn.unconfirmed++
+        return await ask(conn, this._seenSeq(conn, feature))
+      } catch (error) {
+        const failure = newFailure(conn.address, kindOf(error), `${conn.address}: ${(error as Error).message}`)
+        if (failure.kind === "not_leader" || failure.kind === "no_leader") this._servers._noteFailure(failure, false)
+        else if (!isPermanent(error)) conn._fail(error)
+        else if (!this._servers._mayGainRight(error) || hasNewToken) throw error
+        failed = conn
+      } finally {
+        if (!--conn.unconfirmed && this._conn !== conn) conn.close()
+      }
+    }
+    throw notSent("the read was given up") // its caller has left
+  }
+
+  /** Replaces `_conn`, unless all callers leave first. The old one closes after its last reply. */
+  private async _connect(): Promise<void> {
+    const number = ++this._openings
+    const conn = await this._servers.open(false, () => [...this._calls].some((waits) => waits()))
+    if (!conn) return
+    conn._isNeeded = () => this._calls.size > 0
+    if (IS_MINI) conn.isIdle = () => !conn.unconfirmed
+    if (!this._conn?.unconfirmed) this._conn?.close()
+    this._conn = conn
+    this._connNumber = number
+    this._rowsMax = 1
+  }
+
+  private _seenSeq(conn: NodeConnection, feature: string): number {
+    if (!conn.supports(feature))
+      throw new LanyingError("unsupported_version", `${conn.address} does not support ${feature}: upgrade the cluster`)
+    const seenSeq = this._servers.seen.minSeq(conn.lineage)
+    if (seenSeq === null) throw new Error(`${conn.address} is behind`)
+    return seenSeq
+  }
+
+  private async _ask(
+    conn: NodeConnection,
+    { keys, minSeq = 0, ...fields }: RowQuery,
+    seenSeq: number,
+  ): Promise<RowPage> {
+    const { seen } = this._servers
+    const asked = { log: this._servers.log, ...fields, min_seq: Math.max(minSeq, seenSeq) }
+    const packed = keys && pack(keys)
+    const rowsMax = conn.link._wantsSmallFrames ? this._rowsMax : Infinity
+    if (!keys) conn._expectsLarge = rowsMax === Infinity
+    const { header, body } = await (packed
+      ? conn.ask(Kind.rowsGet, { ...asked, crc: crc32c(packed) }, [packed])
+      : conn.ask(Kind.rowsScan, { ...asked, limit: Math.min(fields.limit ?? ROWS_MAX, rowsMax) }))
+    const { seq, after = null, crc } = header as { seq: number; after?: string | null; crc: number }
+    const previous = fields.after ?? ""
+    if (crc !== crc32c(body) || (after !== null && compareKeys(after, previous) <= 0)) throw damaged()
+    const rows = (unpack(body) as WireRow[]).map(
+      ([key, value, seq, timestamp, headers]) => new Row(key, value, seq, BigInt(timestamp), headers),
+    )
+    if (!keys && rows.length && rowsMax < Infinity)
+      this._rowsMax = Math.min(GROWTH_MAX * rowsMax, Math.ceil((2 * FRAME_BYTES * rows.length) / body.length))
+    seen.note(conn.lineage, seq)
+    seen.confirm(conn.lineage, rows)
+    return { rows, seq, after }
+  }
+}

@@ -1,0 +1,207 @@
+/** `Table`: the newest value for each key. Changes are published like messages, and any node answers reads. */
+import type { Draft, Payload } from "../batch.js"
+import { type Condition, conditionOf, incrementOf } from "../conditions.js"
+import { Kind } from "../network/connection.js"
+import { HAS_BEGUN, Need, type Servers, hasBegun, isPermanent } from "../network/discovery.js"
+import { LanyingError, badRequest, optionsObject } from "../errors.js"
+import type { Ack } from "../producer/publisher.js"
+import type { RowReader } from "./row_reader.js"
+import {
+  type Change,
+  type PutOptions,
+  ROWS_MAX,
+  type Row,
+  type RowPage,
+  changeDraft,
+  checkKey,
+  checkOptions,
+  compareKeys,
+  tableTopic,
+} from "../rows.js"
+import type { RowUpdates } from "./updates.js"
+import { Watch, type WatchOptions } from "./watch.js"
+
+export interface WriteOptions {
+  /** Throws `Conflict`, and changes nothing, unless the row has this seq, or for 0 does not exist. */
+  ifSeq?: number
+  timeout?: number
+}
+export interface IncrementOptions {
+  /** Throws `Conflict`, and changes nothing, if the sum would be below this. */
+  min?: number | bigint
+  timeout?: number
+}
+export interface ReadOptions {
+  /** Includes every write that was acknowledged to any client before the call. It costs a round trip to the leader. */
+  linearizable?: boolean
+  /** Includes every write up to this seq, for example one that another program has passed on. */
+  minSeq?: number
+  timeout?: number
+}
+
+/**
+ * A replicated key-value store with a change feed. A read includes all that this client has written or read before,
+ * and the commits of its jobs and messages. It may lack other clients' latest writes, unless its options ask for them.
+ */
+export class Table {
+  /** @internal */
+  constructor(
+    readonly name: string,
+    private readonly _servers: Servers,
+    private readonly _reader: RowReader,
+    private readonly _publish: (drafts: Draft[], options?: WriteOptions, conditions?: Condition[]) => Promise<Ack[]>,
+    private readonly _timeout: number,
+    private readonly _updates: RowUpdates,
+  ) {
+    tableTopic(name)
+  }
+
+  /** Sets the row of `key`. It is durable, ordered and retried as in `publish`, with the same errors. */
+  async put(key: string, value: Payload, options?: PutOptions & WriteOptions): Promise<Ack> {
+    return this._change({ table: this.name, key, value, headers: options?.headers }, options)
+  }
+
+  /** Deletes the row of `key`, if there is one. */
+  async delete(key: string, options?: WriteOptions): Promise<Ack> {
+    return this._change({ table: this.name, key, delete: true }, options)
+  }
+
+  private async _change(change: Change, options?: WriteOptions): Promise<Ack> {
+    const conditions = conditionOf(options, "ifSeq", { table: this.name, key: change.key })
+    return (await this._publish([changeDraft(change)], options, conditions))[0]
+  }
+
+  /**
+   * Adds `by`, or 1, to the whole number in the row, and returns the sum that this call made, as a bigint if `by` is
+   * one. A missing row counts as 0. Throws `sum_unknown` if it has added, but can't tell the sum.
+   */
+  increment(key: string, by?: number, options?: IncrementOptions): Promise<number>
+  increment(key: string, by: bigint, options?: IncrementOptions): Promise<bigint>
+  async increment(key: string, by?: number | bigint, options: IncrementOptions = {}): Promise<number | bigint> {
+    const { timeout = this._timeout, ...floor } = optionsObject(options, "min")
+    const [draft, increment] = incrementOf(this.name, key, by, floor)
+    const [ack] = await this._publish([draft], { timeout }, [increment])
+    try {
+      // The log has the increment as a put of its sum. client/tables/sums.py gives the reasons.
+      const [{ rows }] = await this._reader.readPage({ table: this.name, keys: [key], put_seq: ack.seq }, timeout)
+      const put = rows.find((row) => row.timestamp === ack.timestamp)
+      if (!put) throw new Error("the log no longer has its message, or the node needs an upgrade")
+      if (typeof by === "bigint") return BigInt(put.text)
+      if (!Number.isSafeInteger(Number(put.text))) throw new Error(`${put.text} needs a bigint`)
+      return Number(put.text)
+    } catch (error) {
+      const message = `the increment is stored, but its sum is unknown: ${(error as Error).message}`
+      throw new LanyingError("sum_unknown", message, "unknown")
+    }
+  }
+
+  /**
+   * Sets the row to `change(row)`, and starts again if another writer comes in between. `change` gets null if there is
+   * no row, and returns null to delete it. It may be called several times. If it throws, nothing is written. Throws
+   * `Conflict` if no attempt wins within `timeout`. A client's updates of one row take turns.
+   */
+  async update(
+    key: string,
+    change: (row: Row | null) => Payload | null | Promise<Payload | null>,
+    options: PutOptions & { timeout?: number } = {},
+  ): Promise<Ack> {
+    checkOptions(options, ["headers", "timeout"])
+    const { headers } = options
+    return this._updates.run(this, key, options.timeout, async (row) => {
+      const value = await change(row)
+      const subject = { table: this.name, key }
+      const draft = changeDraft(value === null ? { ...subject, delete: true } : { ...subject, value, headers })
+      return async (publish) => (await publish([draft], [{ ...subject, seq: row?.seq ?? 0 }]))[0]
+    })
+  }
+
+  /** Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay. */
+  async drop(options: { timeout?: number } = {}): Promise<number> {
+    checkOptions(options, ["timeout"])
+    const failing = this._servers._failFast(Need.write)
+    if (failing) return failing
+    const step = { ...options, [HAS_BEGUN]: true }
+    for (let count = 0, after: string | null = null; ;) {
+      const page: RowPage = await this.page("", { ...step, after, linearizable: after === null })
+      const deletes = page.rows.map(({ key }) => changeDraft({ table: this.name, key, delete: true }))
+      if (deletes.length && !count) await this._announceDrop(options.timeout)
+      if (deletes.length) await this._publish(deletes, step)
+      count += deletes.length
+      after = page.after
+      if (after === null) return count
+    }
+  }
+
+  /** For the audit trail. It goes unrecorded if the node is too old, or the client may write only some rows. */
+  private async _announceDrop(timeout = this._timeout): Promise<void> {
+    try {
+      await this._servers.ask(
+        Kind.ask,
+        { verb: "announce", arguments: { change: "table_drop", name: this.name } },
+        timeout,
+      )
+    } catch (error) {
+      if (!isPermanent(error)) throw error
+    }
+  }
+
+  /** Returns the row of `key`, or null. Concurrent gets share requests. */
+  async get(key: string, options: ReadOptions = {}): Promise<Row | null> {
+    return this._reader.get(this.name, checkKey(key), ...(await this._begin(options)))
+  }
+
+  /** Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. */
+  async getMany(keys: Iterable<string>, options: ReadOptions = {}): Promise<Map<string, Row>> {
+    if (typeof keys === "string") throw badRequest("keys must be a list: for one key, use get")
+    const left = Array.from(new Set(keys), (key) => checkKey(key)).sort(compareKeys)
+    const [minSeq, timeout] = await this._begin(options)
+    const found = new Map<string, Row>()
+    while (left.length) {
+      const some = left.slice(0, ROWS_MAX)
+      const [{ rows, after }] = await this._reader.readPage({ table: this.name, keys: some, minSeq }, timeout)
+      for (const row of rows) found.set(row.key, row)
+      left.splice(0, some.filter((key) => after === null || compareKeys(key, after) <= 0).length || some.length)
+    }
+    return found
+  }
+
+  /** Returns up to `limit` rows whose keys begin with `prefix`. Unless its `after` is null, pass that to continue. */
+  async page(prefix = "", options: ReadOptions & { after?: string | null; limit?: number } = {}): Promise<RowPage> {
+    const { after = null, limit = ROWS_MAX } = options
+    checkKey(prefix, 0)
+    checkKey(after ?? "", 0)
+    if (!(Number.isInteger(limit) && limit >= 1 && limit <= ROWS_MAX))
+      throw badRequest(`a page has 1 to ${ROWS_MAX} rows, not ${limit}`)
+    const [minSeq, timeout] = await this._begin(options, "after", "limit")
+    return (await this._reader.readPage({ table: this.name, prefix, after, limit, minSeq }, timeout))[0]
+  }
+
+  /** Yields the rows whose keys begin with `prefix`, sorted by key. A later page may be as of a later seq. */
+  async *scan(prefix = "", options: ReadOptions = {}): AsyncGenerator<Row, void, undefined> {
+    for (let { rows, after } = await this.page(prefix, options); ;) {
+      yield* rows
+      if (after === null) return
+      const next = { after, timeout: options.timeout, [HAS_BEGUN]: true }
+      ;({ rows, after } = await this.page(prefix, next))
+    }
+  }
+
+  /** Yields every current row whose key begins with `prefix`, and then each change. `row.deleted` marks a delete. */
+  watch(prefix = "", options: WatchOptions = {}): Watch {
+    checkOptions(options, ["onReset", "timeout"])
+    const { onReset, timeout = this._servers.isWeb ? Infinity : this._timeout } = options
+    const isExact = options[Symbol.for("exactKey")]
+    return new Watch(this._servers, this._reader, this.name, checkKey(prefix, 0), timeout, onReset, isExact)
+  }
+
+  /** The seq that a read must include, and its timeout. */
+  private async _begin(options: ReadOptions, ...others: string[]): Promise<[number, number]> {
+    checkOptions(options, ["linearizable", "minSeq", "timeout", ...others])
+    const { linearizable, minSeq = 0, timeout = this._timeout } = options
+    if (!Number.isSafeInteger(minSeq) || minSeq < 0) throw badRequest(`minSeq must be a seq, not ${minSeq}`)
+    const failing = !hasBegun(options) && this._servers._failFast(linearizable ? Need.leader : Need.anyNode)
+    if (failing) return failing
+    const { last_seq = 0 } = linearizable ? await this._servers.ask(Kind.newest, {}, timeout) : {}
+    return [Math.max(minSeq, last_seq as number), timeout]
+  }
+}
