@@ -15,24 +15,22 @@ from functools import partial
 from pathlib import Path
 from types import ModuleType
 
-from benchmarks import (
+from benchmarks import overload
+from benchmarks.commands import (
     conditions,
     history,
     learning,
-    machine_info,
     mqtt,
     outbox,
-    overload,
     presence,
     reads,
-    report,
-    revisions,
     rooms,
     scale_out,
     single_publish,
 )
-from benchmarks.harness import OURS, Outcome, compare
-from benchmarks.payloads import read_lines, synthetic_lines
+from benchmarks.harness import machine_info, report, revisions
+from benchmarks.harness.rounds import OURS, Outcome, compare
+from benchmarks.loads.payloads import read_lines, synthetic_lines
 from benchmarks.processes import BenchmarkError, raise_file_limit
 from benchmarks.scenario import LOAD_S_MAX, Scale, Scenario
 from benchmarks.scenarios import ALL as SCENARIOS
@@ -145,7 +143,7 @@ def _parser(*, with_shapes: bool) -> argparse.ArgumentParser:
     for name, default in asdict(rooms.Sizes()).items():
         joined.add_argument(f"--{name.replace('_', '-')}", metavar="N", type=type(default), help=f"[{default:,}]")
     learned = commands.add_parser("learning", help="run what broadcasts learn on public data")
-    learned.add_argument("directory", metavar="DIR", type=Path, help="see benchmarks/learning.py")
+    learned.add_argument("directory", metavar="DIR", type=Path, help="see benchmarks/commands/learning.py")
     learned.add_argument("--seed", metavar="N", type=int, default=1, help="of the simulated clicks [%(default)s]")
     shown = commands.add_parser("report", help="print the figures of --json as Markdown")
     shown.add_argument("files", metavar="FILE", type=Path, nargs="+", help="files of runs with different scenarios")
@@ -255,7 +253,7 @@ def _reads(options: argparse.Namespace) -> int:
 
 
 def _push(options: argparse.Namespace) -> int:
-    from benchmarks import push  # it imports the whole pusher
+    from benchmarks.commands import push
 
     providers = [options.provider] if options.provider else ["fcm"] if options.templates else ["fcm", "webpush"]
     sizes = options.devices, providers, options.rate, options.seconds, options.urgent
@@ -265,7 +263,7 @@ def _push(options: argparse.Namespace) -> int:
 
 
 def _import(options: argparse.Namespace) -> int:
-    from benchmarks import device_import
+    from benchmarks.commands import device_import
 
     device_import.measure(options.devices, lambda line: print(line, flush=True))
     return 0

@@ -10,8 +10,8 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import TypeVar
 
+from benchmarks.harness.samples import quantile
 from benchmarks.raw_clients import BATCH, BROADCAST
-from benchmarks.samples import quantile
 from benchmarks.system import Cluster
 
 T = TypeVar("T")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import TypeVar
 
-from benchmarks.payloads import Payload
+from benchmarks.loads.payloads import Payload
 from benchmarks.processes import BenchmarkError
 from benchmarks.system import Cluster
 
@@ -89,4 +89,4 @@ class Scenario:
     tls: bool = False
     """Whether its clusters have mutual TLS."""
     is_rented: bool = False
-    """Whether its clusters have the delays of `benchmarks.rented_machines`."""
+    """Whether its clusters have the delays of `benchmarks.harness.rented_machines`."""

@@ -14,12 +14,12 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import cycle, islice
 
-from benchmarks.http_client import HttpTarget
-from benchmarks.job_load import JobLoad
+from benchmarks.harness.http_client import HttpTarget
+from benchmarks.loads.job_load import JobLoad
+from benchmarks.loads.shop import Shop
 from benchmarks.processes import BenchmarkError, ProcessGroup
 from benchmarks.raw_clients import TableClient, TopicClient
 from benchmarks.schedule import Schedule
-from benchmarks.shop import Shop
 
 NODES = 3
 TOPIC = "bench"
@@ -282,5 +282,5 @@ class System(ABC):
         raise BenchmarkError(f"{self.name} is not measured with TLS")
 
     def running_rented(self, *, tls: bool) -> AbstractContextManager[Cluster]:
-        """Like `running` or `running_with_tls`, in a `benchmarks.rented_machines.RentedGroup`."""
+        """Like `running` or `running_with_tls`, in a `benchmarks.harness.rented_machines.RentedGroup`."""
         raise BenchmarkError(f"{self.name} is not measured as on rented machines")

@@ -31,9 +31,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from benchmarks.harness.turns import Log
 from benchmarks.overload import bodies, crowds, retries
 from benchmarks.overload.cluster import secured_cluster
-from benchmarks.turns import Log
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import closing
 from typing import NamedTuple
 
+from benchmarks.harness.turns import Log
 from benchmarks.overload.cluster import NAME, TOPIC, Cluster
-from benchmarks.turns import Log
 from lanyinglog.gateway.push.broadcasts import USERS_BYTES_MAX
 from lanyinglog.gateway.writes.batch_json import BATCH_MESSAGES_MAX, JSON_BYTES_MAX
 

@@ -7,10 +7,10 @@ import secrets
 from dataclasses import dataclass, field
 from functools import partial
 
+from benchmarks.harness.turns import Log
 from benchmarks.overload.cluster import TOPIC, Cluster
 from benchmarks.overload.sockets import Connection
 from benchmarks.systems import mqtt_clients
-from benchmarks.turns import Log
 from lanyinglog.mqtt.protocol.codec import encode_packet
 from lanyinglog.mqtt.protocol.packets import V311, ConnectPacket
 from lanyinglog.wire.codec import to_frame

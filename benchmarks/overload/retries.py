@@ -12,11 +12,11 @@ from hashlib import md5
 from itertools import count
 from struct import Struct
 
+from benchmarks.harness.turns import Log
 from benchmarks.overload.cluster import TOPIC, Cluster
 from benchmarks.overload.sockets import Connection
 from benchmarks.processes import BenchmarkError, raise_file_limit
 from benchmarks.systems.lanyinglog_raw import WINDOW
-from benchmarks.turns import Log
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.replies import Acked, Welcome

@@ -3,7 +3,7 @@
 Clients pick a node at random, and the leader is faster than a follower. So `latency`, `tail` and `invoice` at low load
 connect ten times in each round.
 
-`topics`, `inbox`, `personal` and `table` take minutes to load, so their method differs from that of `harness`:
+`topics`, `inbox`, `personal` and `table` take minutes to load, so their method differs from that of `harness.rounds`:
 
 - One cluster of each system serves all rounds, and its log grows from size to size. Both clusters are up, and take
   turns. After a load, measuring waits until the nodes' background work is done, for 60 s at most.

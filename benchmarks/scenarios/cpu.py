@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.payloads import KIBIBYTE, SMALL, Payload
+from benchmarks.loads.payloads import KIBIBYTE, SMALL, Payload
 from benchmarks.processes import own_cpu_s
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster, Load

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from benchmarks.payloads import SMALL
+from benchmarks.loads.payloads import SMALL
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.scenarios import realistic
 from benchmarks.system import Cluster, Load

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.samples import quantile
+from benchmarks.harness.samples import quantile
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster
 

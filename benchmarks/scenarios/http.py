@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
-from benchmarks.http_client import JOBS, PAYLOAD, ROWS, TABLE, HttpConnection
+from benchmarks.harness.http_client import JOBS, PAYLOAD, ROWS, TABLE, HttpConnection
 from benchmarks.measurements import within
 from benchmarks.processes import BenchmarkError
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant

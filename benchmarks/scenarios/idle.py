@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.payloads import SMALL
-from benchmarks.samples import latency_metrics
+from benchmarks.harness.samples import latency_metrics
+from benchmarks.loads.payloads import SMALL
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster, Load
 

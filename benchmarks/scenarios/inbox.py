@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
 
-from benchmarks.background import in_background
+from benchmarks.harness.background import in_background
 from benchmarks.measurements import Baselines, batches_of, one_at_a_time, ratio, single_publishes, within
 from benchmarks.processes import BenchmarkError
 from benchmarks.raw_clients import BROADCAST, InboxRead, TopicClient, user_topic

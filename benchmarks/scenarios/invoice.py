@@ -1,4 +1,4 @@
-"""Measures a shop's whole job: from an order until a worker has stored its invoice (`benchmarks.shop`).
+"""Measures a shop's whole job: from an order until a worker has stored its invoice (`benchmarks.loads.shop`).
 
 One commit lowers a product's stock and enqueues a job. A worker in another process stores one row for each job, 16 at a
 time. Afterwards each order must have its invoice, and the stock must match the orders. All systems have their async
@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.samples import latency_metrics
+from benchmarks.harness.samples import latency_metrics
+from benchmarks.loads.shop import BUYERS, invoice_latencies, invoice_rate
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.schedule import Schedule
-from benchmarks.shop import BUYERS, invoice_latencies, invoice_rate
 from benchmarks.system import Cluster
 
 LOW_RATE = 50

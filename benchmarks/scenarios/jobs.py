@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from benchmarks.job_load import JobLoad
-from benchmarks.samples import latency_metrics
+from benchmarks.harness.samples import latency_metrics
+from benchmarks.loads.job_load import JobLoad
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.samples import latency_metrics
+from benchmarks.harness.samples import latency_metrics
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from benchmarks.payloads import SMALL
+from benchmarks.loads.payloads import SMALL
 from benchmarks.processes import own_cpu_s
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster, KeyedLoad

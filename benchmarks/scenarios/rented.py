@@ -1,4 +1,4 @@
-"""Measures *latency*, *realistic* and *order* as on rented machines (`benchmarks.rented_machines`).
+"""Measures *latency*, *realistic* and *order* as on rented machines (`benchmarks.harness.rented_machines`).
 
 The first two have only their first variant. The servers' CPU time includes that of the programs which add the delays.
 """

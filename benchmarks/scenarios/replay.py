@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.payloads import SMALL
+from benchmarks.loads.payloads import SMALL
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.scenarios import realistic
 from benchmarks.system import Cluster, Load

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.payloads import KIBIBYTE, LARGE, LINES, SMALL, Payload
+from benchmarks.loads.payloads import KIBIBYTE, LARGE, LINES, SMALL, Payload
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster, Load, PublishResult
 

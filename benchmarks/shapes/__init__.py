@@ -21,13 +21,13 @@ from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.harness import number
+from benchmarks.harness.revisions import extract
+from benchmarks.harness.rounds import number
+from benchmarks.harness.turns import Log
 from benchmarks.processes import READY_S_MAX, BenchmarkError, process_group
-from benchmarks.revisions import extract
 from benchmarks.shapes.cases import CASES, Case
 from benchmarks.shapes.cluster import Messages, ShapeCluster
 from benchmarks.shapes.ways import WAYS, Steps, Task
-from benchmarks.turns import Log
 
 __all__ = ["CASES", "QUICK", "WAYS", "Sizes", "run"]
 

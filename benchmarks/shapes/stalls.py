@@ -9,14 +9,14 @@ from collections.abc import Mapping, Sequence
 from itertools import chain, product
 from pathlib import Path
 
+from benchmarks.harness.revisions import extract
+from benchmarks.harness.turns import Log
 from benchmarks.processes import process_group
-from benchmarks.revisions import extract
 from benchmarks.shapes.cluster import ShapeCluster
 from benchmarks.shapes.largest import RIGHTS, Requests
 from benchmarks.shapes.readers import attach_readers, check_readers
 from benchmarks.shapes.token_client import TokenClient
 from benchmarks.system import TOPIC
-from benchmarks.turns import Log
 
 PASS_S_MAX = 0.25
 """A quarter of the default election timeout."""

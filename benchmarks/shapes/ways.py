@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import BytesMessage, Request
 
-from benchmarks.http_client import HttpConnection, HttpTarget
+from benchmarks.harness.http_client import HttpConnection, HttpTarget
 from benchmarks.processes import READY_S_MAX, BenchmarkError
 from benchmarks.shapes.cluster import Messages, Ports, ShapeCluster
 from benchmarks.systems import mqtt_clients

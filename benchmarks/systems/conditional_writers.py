@@ -18,7 +18,7 @@ from functools import partial
 from itertools import count
 
 import lanyinglog
-from benchmarks.machine_info import program_version
+from benchmarks.harness.machine_info import program_version
 from benchmarks.processes import BenchmarkError, ProcessGroup, find_program
 from benchmarks.raw_clients import PAYLOAD, TABLE
 from benchmarks.systems import etcd, nats_raw

@@ -17,8 +17,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from itertools import count as count_from
 from typing import Any, TypeVar
 
-from benchmarks.http_client import PAYLOAD, ROWS, HttpConnection, HttpTarget
-from benchmarks.machine_info import program_version
+from benchmarks.harness.http_client import PAYLOAD, ROWS, HttpConnection, HttpTarget
+from benchmarks.harness.machine_info import program_version
 from benchmarks.pace import paced
 from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, process_group
 from benchmarks.schedule import Schedule, latency_s, now_ns

@@ -15,8 +15,8 @@ import importlib.util
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from benchmarks.loads.shop import BUYERS, SLOTS, Order, Shop
 from benchmarks.processes import ProcessGroup, process_group
-from benchmarks.shop import BUYERS, SLOTS, Order, Shop
 from benchmarks.system import Cluster, System
 from benchmarks.systems.postgresql import SELL, Postgres, PostgresCluster
 

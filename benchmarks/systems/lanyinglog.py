@@ -20,16 +20,16 @@ from typing import Any
 import trio
 
 import lanyinglog as product
-from benchmarks.certificates import write_certificates
-from benchmarks.http_client import JOBS, PAYLOAD, ROWS, TABLE, HttpTarget
-from benchmarks.job_load import JobLoad
+from benchmarks.harness.certificates import write_certificates
+from benchmarks.harness.http_client import JOBS, PAYLOAD, ROWS, TABLE, HttpTarget
+from benchmarks.harness.rented_machines import RentedGroup
+from benchmarks.harness.samples import longest_gap
+from benchmarks.loads.job_load import JobLoad
+from benchmarks.loads.shop import Shop
 from benchmarks.pace import paced
 from benchmarks.processes import BenchmarkError, ProcessGroup, accepts, process_group
 from benchmarks.raw_clients import TableClient, TopicClient
-from benchmarks.rented_machines import RentedGroup
-from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
-from benchmarks.shop import Shop
 from benchmarks.system import (
     KEYED_FILTER,
     NODES,

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count
 
-from benchmarks.background import in_background
+from benchmarks.harness.background import in_background
 from benchmarks.measurements import within
 from benchmarks.processes import BenchmarkError
 from benchmarks.raw_clients import LAST, PAYLOAD, TABLE, InboxRead, TableClient, TopicClient, row_key, user_topic

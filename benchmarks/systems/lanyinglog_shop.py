@@ -9,8 +9,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, context
 import trio
 
 import lanyinglog
+from benchmarks.loads.shop import BUYERS, SLOTS, Order, Shop, order_from_processes
 from benchmarks.processes import BenchmarkError
-from benchmarks.shop import BUYERS, SLOTS, Order, Shop, order_from_processes
 from benchmarks.system import STOCK, THANKS
 
 

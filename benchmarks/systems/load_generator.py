@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from benchmarks import c_programs
+from benchmarks.harness import c_programs
 from benchmarks.processes import BenchmarkError
 from benchmarks.system import ClosedLoopResult, ConnectionScript
 

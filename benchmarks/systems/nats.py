@@ -21,15 +21,15 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from benchmarks import c_programs
-from benchmarks.certificates import Certificates, write_certificates
-from benchmarks.job_load import JobLoad
-from benchmarks.machine_info import program_version
+from benchmarks.harness import c_programs
+from benchmarks.harness.certificates import Certificates, write_certificates
+from benchmarks.harness.machine_info import program_version
+from benchmarks.harness.rented_machines import RentedGroup
+from benchmarks.harness.samples import longest_gap
+from benchmarks.loads.job_load import JobLoad
 from benchmarks.pace import paced
 from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, process_group
 from benchmarks.raw_clients import TableClient, TopicClient
-from benchmarks.rented_machines import RentedGroup
-from benchmarks.samples import longest_gap
 from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.system import (
     KEYED_FILTER,

@@ -7,7 +7,7 @@ import http.client
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from benchmarks.machine_info import program_version
+from benchmarks.harness.machine_info import program_version
 from benchmarks.processes import accepts, find_program, process_group
 from benchmarks.system import Cluster, System, WebSocketResult
 from benchmarks.systems.websocket_clients import WebSocketTarget, measure_push

@@ -13,9 +13,9 @@ import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
+from benchmarks.harness.rented_machines import RentedGroup
+from benchmarks.loads.shop import order_from_processes
 from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, process_group
-from benchmarks.rented_machines import RentedGroup
-from benchmarks.shop import order_from_processes
 from benchmarks.system import NODES, STOCK, THANKS, Cluster, System
 
 _USER = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root

@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from benchmarks import conditions
+from benchmarks.commands import conditions
 from benchmarks.processes import BenchmarkError
 from benchmarks.systems import conditional_writers
 

@@ -15,8 +15,9 @@ import psutil
 import pytest
 from support.prerequisites import needs
 
-from benchmarks import cli, plots, report
-from benchmarks.harness import Outcome, compare, number, rotated
+from benchmarks import cli
+from benchmarks.harness import plots, report
+from benchmarks.harness.rounds import Outcome, compare, number, rotated
 from benchmarks.processes import BenchmarkError, ProcessGroup, process_group
 from benchmarks.scenario import LOAD_S_MAX, Scale, Scenario, Variant
 from benchmarks.system import Cluster, Load, System

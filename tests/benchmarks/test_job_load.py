@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks.job_load import UTILISATION, PlannedJob, ideal_starts, plan_jobs
+from benchmarks.loads.job_load import UTILISATION, PlannedJob, ideal_starts, plan_jobs
 
 
 @pytest.mark.parametrize(

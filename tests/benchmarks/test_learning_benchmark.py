@@ -4,7 +4,7 @@ import gzip
 
 import pytest
 
-from benchmarks import learning
+from benchmarks.commands import learning
 from benchmarks.processes import BenchmarkError
 
 DAY, HOUR = 86_400, 3_600

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 from support.prerequisites import needs
 
-from benchmarks.background import in_background
+from benchmarks.harness.background import in_background
 from benchmarks.processes import BenchmarkError
 from benchmarks.raw_clients import InboxRead, user_topic
 from benchmarks.system import Cluster

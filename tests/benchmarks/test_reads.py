@@ -1,7 +1,8 @@
 """The worker of ``benchmarks reads``."""
 
-from benchmarks import reads, revisions
-from benchmarks.single_publish import burst, started
+from benchmarks.commands import reads
+from benchmarks.commands.single_publish import burst, started
+from benchmarks.harness import revisions
 
 
 def test_gets_and_a_command_are_measured() -> None:

@@ -8,7 +8,7 @@ import psutil
 import pytest
 from support.prerequisites import needs
 
-from benchmarks import c_programs
+from benchmarks.harness import c_programs
 from benchmarks.systems import ALL
 
 pytestmark = needs("Linux", "a C compiler")

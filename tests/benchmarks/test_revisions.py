@@ -11,7 +11,8 @@ import pytest
 from releases import PREVIOUS, RELEASES, Release
 from support.prerequisites import HISTORY, needs
 
-from benchmarks import cli, report, revisions
+from benchmarks import cli
+from benchmarks.harness import report, revisions
 from benchmarks.processes import BenchmarkError
 from lanyinglog.cli.checkout import NO_VENV_VARIABLE
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from benchmarks.samples import Spread, latency_metrics, longest_gap, quantile, spreads
+from benchmarks.harness.samples import Spread, latency_metrics, longest_gap, quantile, spreads
 
 floats = st.floats(-1e6, 1e6)
 

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterator
 import pytest
 from support.prerequisites import needs
 
-from benchmarks import shop
+from benchmarks.loads import shop
 from benchmarks.processes import BenchmarkError, process_group
 from benchmarks.schedule import Schedule
 from benchmarks.systems import ALL

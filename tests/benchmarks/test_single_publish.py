@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import cli, revisions, single_publish
+from benchmarks import cli
+from benchmarks.commands import single_publish
+from benchmarks.harness import revisions
 
 
 def test_each_burst_is_compared_with_its_neighbour() -> None:

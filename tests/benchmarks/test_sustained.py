@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks import sustained
+from benchmarks.harness import sustained
 
 
 def latencies(rate, capacity):

@@ -10,7 +10,7 @@ from itertools import islice
 import pytest
 
 import lanyinglog.sync
-from benchmarks.http_client import HttpConnection
+from benchmarks.harness.http_client import HttpConnection
 from benchmarks.processes import BenchmarkError, process_group
 from benchmarks.scenarios import http
 from benchmarks.system import TOPIC, KeyedLoad

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from benchmarks.harness.turns import take_turns
 from benchmarks.processes import BenchmarkError
-from benchmarks.turns import take_turns
 
 
 def run(failing: str) -> list[str]:

@@ -11,6 +11,6 @@ FOLDER = "docs/performance/"
 
 
 def results() -> str:
-    report = import_module("benchmarks.report")  # it loads every scenario, which no other part needs
+    report = import_module("benchmarks.harness.report")  # it loads every scenario, which no other part needs
     page: str = report.published(json.loads((ROOT / FOLDER / "results.json").read_text()), prefix=FOLDER)
     return page

@@ -21,13 +21,13 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 import lanyinglog.sync
-from benchmarks.harness import format_metrics
+from benchmarks.harness.rounds import format_metrics
+from benchmarks.harness.samples import latency_metrics
 from benchmarks.processes import BenchmarkError, ProcessGroup, own_cpu_s, process_group
-from benchmarks.samples import latency_metrics
 from benchmarks.systems.lanyinglog import LanyingCluster
 from lanyinglog.push.names import RECEIPTS_TOPIC, USERS_TABLE
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 PAUSE_S = 0.25
 """Between two notifications."""
 

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks import plots
-from benchmarks.harness import Outcome, number
+from benchmarks.harness import plots
+from benchmarks.harness.rounds import Outcome, number
 from benchmarks.scenarios import ALL as SCENARIOS
 from benchmarks.system import System
 

@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from functools import partial
 
 import lanyinglog
+from benchmarks.harness.turns import Log
 from benchmarks.processes import BenchmarkError, accepts, process_group, raise_file_limit
 from benchmarks.systems.lanyinglog import LanyingCluster
-from benchmarks.turns import Log
 from lanyinglog.access import tokens
 from lanyinglog.client.live_presence import PresenceState
 from lanyinglog.wire.connection import Connection, ConnectionRole

@@ -31,15 +31,15 @@ from statistics import fmean
 from typing import NamedTuple
 
 import lanyinglog
-from benchmarks.harness import format_metrics
+from benchmarks.harness.revisions import HERE, extract
+from benchmarks.harness.rounds import format_metrics
+from benchmarks.harness.turns import Log, take_turns
 from benchmarks.measurements import batches_of, single_publishes
 from benchmarks.processes import BenchmarkError, ProcessGroup, accepts, process_group
 from benchmarks.raw_clients import user_topic
-from benchmarks.revisions import HERE, extract
 from benchmarks.scenario import Metrics
 from benchmarks.systems.lanyinglog import LanyingCluster, idler
 from benchmarks.systems.load_generator import LoadGenerator, running_load
-from benchmarks.turns import Log, take_turns
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.routes import MAIN
 

@@ -28,15 +28,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks.harness import format_metrics
+from benchmarks.harness.rounds import format_metrics
+from benchmarks.harness.samples import latency_metrics
+from benchmarks.harness.turns import Log
 from benchmarks.processes import BenchmarkError, process_group
-from benchmarks.samples import latency_metrics
 from benchmarks.scenario import Metrics
 from benchmarks.systems.lanyinglog import LanyingCluster
-from benchmarks.turns import Log
 from lanyinglog import sync
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 TOPIC = "orders.eu"
 PAYLOAD_BYTES = 128
 TRANSACTION_ROWS = 100

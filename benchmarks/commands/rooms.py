@@ -27,11 +27,11 @@ from functools import partial
 from typing import TypeVar
 
 import lanyinglog
+from benchmarks.harness.turns import Log, take_turns
 from benchmarks.processes import BenchmarkError, ProcessGroup, accepts, process_group, raise_file_limit
 from benchmarks.raw_clients import PAYLOAD
 from benchmarks.scenario import Metrics
 from benchmarks.systems.lanyinglog import LanyingCluster
-from benchmarks.turns import Log, take_turns
 from lanyinglog.access import tokens
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.wire.base import WireMessage

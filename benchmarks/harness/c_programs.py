@@ -14,7 +14,7 @@ from pathlib import Path
 
 from benchmarks.processes import BenchmarkError
 
-SOURCES = Path(__file__).parent / "systems"
+SOURCES = Path(__file__).parents[1] / "systems"
 
 
 @functools.cache

@@ -19,8 +19,8 @@ import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from benchmarks import revisions
-from benchmarks.single_publish import burst, started, table
+from benchmarks.commands.single_publish import burst, started, table
+from benchmarks.harness import revisions
 
 WORKER = Path(__file__).parent / "reads_worker.py"
 ROUNDS = 5

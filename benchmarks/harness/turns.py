@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Protocol, TypeVar
 
-from benchmarks.harness import format_metrics, number
+from benchmarks.harness.rounds import format_metrics, number
+from benchmarks.harness.samples import spreads
 from benchmarks.processes import BenchmarkError, ProcessGroup
-from benchmarks.samples import spreads
 from benchmarks.scenario import Metrics
 
 Log = Callable[[str], None]

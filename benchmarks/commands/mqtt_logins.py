@@ -19,11 +19,11 @@ from contextlib import ExitStack
 from typing import Protocol
 
 import lanyinglog
-from benchmarks.harness import format_metrics
+from benchmarks.harness.rounds import format_metrics
+from benchmarks.harness.turns import Log
 from benchmarks.processes import BenchmarkError, process_group
 from benchmarks.systems.mqtt_brokers import LanyingBroker
 from benchmarks.systems.mqtt_clients import KEEP_ALIVE_S, STALLED_S_MAX, connect, exchange, publish
-from benchmarks.turns import Log
 from lanyinglog.access.tokens import new_key
 from lanyinglog.mqtt.protocol.codec import encode_packet
 from lanyinglog.mqtt.protocol.packets import V311, ConnectPacket

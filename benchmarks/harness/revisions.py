@@ -19,12 +19,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks import machine_info, report
-from benchmarks.harness import OURS, Outcome, format_metrics, rotated
+from benchmarks.harness import machine_info, report
+from benchmarks.harness.rounds import OURS, Outcome, format_metrics, rotated
 from benchmarks.processes import BenchmarkError
 from lanyinglog.cli.checkout import NO_VENV_VARIABLE
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 HERE = "this checkout"
 
 

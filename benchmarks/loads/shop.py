@@ -17,7 +17,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
 from typing import Any, TypeVar
 
-from benchmarks.background import in_background
+from benchmarks.harness.background import in_background
 from benchmarks.pace import paced
 from benchmarks.processes import READY_S_MAX, BenchmarkError
 from benchmarks.schedule import STAMP_BYTES, Schedule, latency_s, now_ns

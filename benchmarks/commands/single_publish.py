@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from statistics import median
 
-from benchmarks import revisions
+from benchmarks.harness import revisions
 from benchmarks.processes import BenchmarkError
 from benchmarks.scenario import Metrics
 

@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from benchmarks import c_programs
+from benchmarks.harness import c_programs
 from benchmarks.processes import ProcessGroup, accepts
 
 SYNC_US = 2_000

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import TypeVar
 
+from benchmarks.harness.samples import Spread, spreads
 from benchmarks.processes import READY_S_MAX, BenchmarkError
-from benchmarks.samples import Spread, spreads
 from benchmarks.scenario import Metrics, Scale, Scenario, Variant
 from benchmarks.system import Cluster, System
 

@@ -49,10 +49,10 @@ import psutil
 import trio
 
 import lanyinglog
-from benchmarks import revisions, sustained
-from benchmarks.harness import format_metrics
+from benchmarks.harness import revisions, sustained
+from benchmarks.harness.rounds import format_metrics
+from benchmarks.harness.samples import latency_metrics, spreads
 from benchmarks.processes import BenchmarkError, ProcessGroup, process_group
-from benchmarks.samples import latency_metrics, spreads
 from benchmarks.systems.lanyinglog import TlsCluster
 from lanyinglog.cli.checkout import NO_VENV_VARIABLE
 from lanyinglog.cli.local.pusher import OF_NEW_CLUSTER
@@ -73,7 +73,7 @@ from lanyinglog.pusher.http.pool import open_pool
 from lanyinglog.pusher.provider_caller import ProviderCaller
 from lanyinglog.pusher.sender import REQUESTS_MAX
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 BARE_DEVICES_MAX = 50_000
 PARTS = ("broadcasts", "urgent", "notifications", "usual", "webhooks")
 URGENT_S = 6

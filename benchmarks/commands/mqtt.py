@@ -28,18 +28,18 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TypeVar
 
-from benchmarks.harness import OURS, format_metrics
-from benchmarks.mqtt_filters import FilterLoad
-from benchmarks.mqtt_logins import logins
+from benchmarks.commands.mqtt_filters import FilterLoad
+from benchmarks.commands.mqtt_logins import logins
+from benchmarks.harness.rounds import OURS, format_metrics
+from benchmarks.harness.samples import latency_metrics
+from benchmarks.harness.turns import Log, take_turns
 from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, process_group
-from benchmarks.samples import latency_metrics
 from benchmarks.scenario import Metrics
 from benchmarks.schedule import Schedule, now_ns, stamp
 from benchmarks.system import ConnectionScript
 from benchmarks.systems.load_generator import running_load
 from benchmarks.systems.mqtt_brokers import Broker, LanyingBroker, MosquittoBroker, NatsBroker
 from benchmarks.systems.mqtt_clients import STALLED_S_MAX, connect, exchange, publish, subscribe
-from benchmarks.turns import Log, take_turns
 
 PAYLOAD_BYTES = 128
 FAN_OUT_PER_S = 20

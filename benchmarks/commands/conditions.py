@@ -37,11 +37,12 @@ from itertools import count
 from statistics import median
 
 import lanyinglog
-from benchmarks.harness import OURS
+from benchmarks.harness.rounds import OURS
+from benchmarks.harness.samples import quantile
+from benchmarks.harness.turns import Log, take_turns
 from benchmarks.measurements import batches_of
 from benchmarks.processes import READY_S_MAX, BenchmarkError, ProcessGroup, process_group
 from benchmarks.raw_clients import PAYLOAD, TABLE, row_key, user_topic
-from benchmarks.samples import quantile
 from benchmarks.scenario import Metrics
 from benchmarks.systems.conditional_writers import (
     PUBLISH,
@@ -54,7 +55,6 @@ from benchmarks.systems.conditional_writers import (
     Store,
     Write,
 )
-from benchmarks.turns import Log, take_turns
 from lanyinglog.format import tables
 
 STORES: dict[str, type[Store]] = {OURS: LanyingStore, "JetStream": NatsStore, "etcd": EtcdStore}

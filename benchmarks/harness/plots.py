@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 from xml.sax.saxutils import escape
 
-from benchmarks.harness import number
+from benchmarks.harness.rounds import number
 
 WIDTH = 860
 LABELS = 250

@@ -21,9 +21,9 @@ from statistics import median
 from typing import NamedTuple
 
 import lanyinglog
+from benchmarks.harness.turns import Log
 from benchmarks.processes import READY_S_MAX, BenchmarkError, process_group
 from benchmarks.systems.lanyinglog import LanyingCluster
-from benchmarks.turns import Log
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.wire.replies import Acked
 from lanyinglog.wire.requests import Publish

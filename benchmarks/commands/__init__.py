@@ -1,0 +1,1 @@
+"""The benchmarks that have a command of their own, such as ``python benchmarks push``."""
