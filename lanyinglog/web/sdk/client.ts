@@ -38,7 +38,8 @@ import { checkOptions, described, optionsObject, refuseConditions, warnOnce } fr
 import { logOfGroup } from "./consumer/group_search.js"
 import { type CountOptions, type HistoryOptions, type HistoryPage, HistoryReads } from "./history.js"
 import { Demand } from "./consumer/demand.js"
-import { InflightJobs, readDeliver } from "./consumer/inflight.js"
+import { readDeliver } from "./consumer/decoding.js"
+import { InflightJobs } from "./consumer/inflight.js"
 import { Job } from "./consumer/job.js"
 import { type GroupOptions, Jobs, type WorkOptions, groupOptions } from "./consumer/worker.js"
 import { Kind, type Credentials, isWeb } from "./network/connection.js"
@@ -520,7 +521,7 @@ export class Client {
 
   private async _askIn(log: string, verb: string, args: object, wanted?: () => boolean): Promise<Fields> {
     await this._logs.find([log], this._timeout)
-    const servers = this._logs.serversOf(log)
+    const servers = this._logs._serversOf(log)
     await servers._failFast(Need.leader)
     const { body } = await servers.ask(Kind.ask, { verb, arguments: args }, this._timeout, undefined, wanted)
     return unpack(body!) as Fields

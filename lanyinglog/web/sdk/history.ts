@@ -151,7 +151,7 @@ export class HistoryReads {
     timeout: number,
     ask: (conn: NodeConnection, head: { log: string }) => Promise<[T, number]>,
   ): Promise<T> {
-    const servers = this._logs.serversOf(log)
+    const servers = this._logs._serversOf(log)
     const failing = servers._failFast(Need.leader) // a node that has none refuses these reads
     if (failing) return failing
     const reader = this._readers.get(servers) ?? new RowReader(servers)

@@ -26,12 +26,12 @@ export const unknownLog = (name: string, what = "does not exist, or was removed"
 export class Logs {
   routes = new Routes()
   /** Whether any node has said what the routes are. */
-  hasRoutes = false
+  _hasRoutes = false
   readonly main: Servers
   readonly _reporter = new StateReporter()
   /** Called after each change of the routes. */
   readonly listeners = new Set<() => void>()
-  readonly publishers = new Map<string, Publisher>()
+  readonly _publishers = new Map<string, Publisher>()
   private readonly _others = new Map<string, Servers>()
   private _lineage: Lineage = []
   private _refreshing: Promise<void> | undefined
@@ -47,7 +47,7 @@ export class Logs {
   }
 
   /** The connections to the log `name`. Throws `unknown_log` unless the routes have it. */
-  serversOf(name: string): Servers {
+  _serversOf(name: string): Servers {
     let servers = name === MAIN ? this.main : this._others.get(name)
     if (!servers) {
       const route = this.routes.get(name)
@@ -66,23 +66,23 @@ export class Logs {
   }
 
   /** The one that `overtakes` is a second producer, whose batches do not wait behind the client's increments. */
-  publisherOf(name: string, overtakes?: boolean): Publisher {
+  _publisherOf(name: string, overtakes?: boolean): Publisher {
     const key = overtakes ? `>${name}` : name
-    let publisher = this.publishers.get(key)
-    if (!publisher) this.publishers.set(key, (publisher = new Publisher(this, this.serversOf(name), this._onRewind)))
+    let publisher = this._publishers.get(key)
+    if (!publisher) this._publishers.set(key, (publisher = new Publisher(this, this._serversOf(name), this._onRewind)))
     return publisher
   }
 
   /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
   publish(drafts: Draft[], timeout: number, conditions: Condition[], call?: Call, overtakes?: boolean): Promise<Ack[]> {
-    const log = this.routes.logOfBatch(drafts)
-    const write = (encoded?: Uint8Array) => this.publisherOf(log, overtakes).publish(drafts, timeout, call, encoded)
-    return conditions.length ? writeIf(conditions, drafts, this.serversOf(log).seen, write) : write()
+    const log = this.routes._logOfBatch(drafts)
+    const write = (encoded?: Uint8Array) => this._publisherOf(log, overtakes).publish(drafts, timeout, call, encoded)
+    return conditions.length ? writeIf(conditions, drafts, this._serversOf(log).seen, write) : write()
   }
 
   /** `Servers._failFast` for a write of `drafts`. */
   _failFast(drafts: Draft[]): Promise<never> | undefined {
-    if (this._failFastAfter < Infinity) return this.serversOf(this.routes.logOfBatch(drafts))._failFast(Need.write)
+    if (this._failFastAfter < Infinity) return this._serversOf(this.routes._logOfBatch(drafts))._failFast(Need.write)
   }
 
   /** `Servers.ask` in the log of `topic`, which it returns too. */
@@ -98,7 +98,7 @@ export class Logs {
       const log = this.routes.logOf(topic)
       const isRight = () => this.routes.logOf(topic) === log
       try {
-        return [log, await this.serversOf(log).ask(kind, header, deadline - now(), body, isRight)]
+        return [log, await this._serversOf(log).ask(kind, header, deadline - now(), body, isRight)]
       } catch (error) {
         const { code, outcome } = error as LanyingError
         if (code === "wrong_log") await this.refresh()
@@ -126,7 +126,7 @@ export class Logs {
         for (const route of answer.logs) this._others.get(route.name)?._nodes._learn(this._addressesOf(route))
     }
     if (isRestored || !this._lineage.length) this._lineage = conn.lineage
-    this.hasRoutes = true
+    this._hasRoutes = true
   }
 
   private _change(routes: Routes): void {
@@ -136,10 +136,10 @@ export class Logs {
         const error = unknownLog(name, "was removed")
         this._others.delete(name)
         servers.end(error)
-        this.publishers.get(name)?.close(error)
-        this.publishers.delete(name)
+        this._publishers.get(name)?.close(error)
+        this._publishers.delete(name)
       }
-    for (const publisher of this.publishers.values()) publisher.reroute()
+    for (const publisher of this._publishers.values()) publisher.reroute()
     for (const listener of this.listeners) listener()
   }
 
@@ -185,7 +185,7 @@ export class Logs {
     if (this._reporter._tokenFailure) this.main._token().catch(() => {}) // the state shows the outcome
   }
   close(): void {
-    for (const publisher of this.publishers.values()) publisher.close()
+    for (const publisher of this._publishers.values()) publisher.close()
     for (const servers of [this.main, ...this._others.values()]) servers.close()
     this._reporter._set("closed")
   }

@@ -78,7 +78,7 @@ export class Routes {
   }
 
   /** The one log of all `messages`. Throws `bad_request` with both names if they are in two. */
-  logOfBatch(messages: { topic: string }[]): string {
+  _logOfBatch(messages: { topic: string }[]): string {
     if (!this.logs.length || !messages.length) return MAIN
     const [first, ...others] = new Set(messages.map((one) => one.topic))
     const log = this.logOf(first)

@@ -104,13 +104,13 @@ export class Demand {
     const window = this._prefetchMax(jobs, freeSlots, now)
     const { at_once: sentAtOnce, in_all: sentInAll, window: sentWindow } = this._sent
     let atOnce = this._received
-    if (freeSlots) atOnce += Math.max(0, freeSlots - jobs._countStartable())
+    if (freeSlots) atOnce += Math.max(0, freeSlots - jobs._prefetched._countStartable())
     const knowsSlots = Math.max(sentAtOnce, this._received) === atOnce
     if (window >= this._credit) {
       if (knowsSlots && sentInAll === null) return this._sent
       return { at_once: atOnce, in_all: null }
     }
-    const ahead = Math.max(0, jobs._countOutsideBusyLanes() - freeSlots)
+    const ahead = Math.max(0, jobs._prefetched._countOutsideBusyLanes() - freeSlots)
     const inAll = atOnce + Math.max(0, window - ahead)
     const isClose = sentInAll !== null && Math.abs(Math.max(sentInAll, this._received) - inAll) <= window / 4
     const knowsWindow = sentWindow !== undefined && window / 2 <= sentWindow && sentWindow <= 2 * window
@@ -130,7 +130,7 @@ export class Demand {
   private _currentWindow(jobs: InflightJobs, freeSlots: number, now: number): number {
     this._periodS = Math.max(PERIOD_S, PERIOD_ROUND_TRIPS * jobs._roundTripS)
     const onlyWaits = freeSlots > 0 && !jobs._running
-    const isIdle = onlyWaits && !jobs._prefetched
+    const isIdle = onlyWaits && !jobs._prefetchedCount
     // Filling free slots shows no rate.
     let started = Math.max(0, this._started - Math.min(this._slotsMax, jobs._running))
     if (now >= this._periodBeganAt + this._periodS) {

@@ -22,7 +22,7 @@ export async function logOfGroup(logs: Logs, group: Value, timeout: number): Pro
   const header = { verb: "group_info", arguments: { group } }
   const has = async (log: string) => {
     try {
-      await logs.serversOf(log).ask(Kind.ask, header, deadline - now(), undefined, () => now() < patience)
+      await logs._serversOf(log).ask(Kind.ask, header, deadline - now(), undefined, () => now() < patience)
       patience = Math.min(patience, now() + PATIENCE_S)
       return true
     } catch (error) {
@@ -72,7 +72,7 @@ export class GroupSearch {
       const candidates = this._candidates
       const patience = candidates[1] ? now() + PATIENCE_S : Infinity
       const isRight = () => routes === this._logs.routes && now() < patience
-      this.servers = this._logs.serversOf(candidates[this._turn % candidates.length] ?? MAIN)
+      this.servers = this._logs._serversOf(candidates[this._turn % candidates.length] ?? MAIN)
       const conn = await this.servers.open(true, () => wanted() && isRight(), !!this._only)
       if (conn) return conn
       if (routes !== this._logs.routes) this._turn = -1

@@ -98,7 +98,7 @@ export class LogSubscription {
 
   /** The seq to resume from, unless the start is not fixed yet. All matching messages below it have been taken. */
   get nextSeq(): number | undefined {
-    return this.hasMessages ? this._batch[this._at].seq : (this._cursor.start as { seq?: number }).seq
+    return this._hasMessages ? this._batch[this._at].seq : (this._cursor.start as { seq?: number }).seq
   }
   /** `nextSeq` with the log's era. */
   get place(): string | undefined {
@@ -106,7 +106,7 @@ export class LogSubscription {
     return seq === undefined ? seq : this._cursor.placeOf(seq)
   }
 
-  get hasMessages(): boolean {
+  get _hasMessages(): boolean {
     return this._at < this._batch.length
   }
   takeOne(): Message {

@@ -157,7 +157,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
     )
     const cursor = new Cursor(this._filters, start, typeof until === "number" ? until : null, lineage)
     if (until instanceof Date) cursor.before = BigInt(+until) * BigInt(1e6)
-    const servers = this._logs.serversOf(log)
+    const servers = this._logs._serversOf(log)
     const toLast = until === "last" || until instanceof Date
     const reader = new LogSubscription(servers, cursor, this._timeout, toLast, () => this._save())
     this._sources.set(log, { servers, reader, isFromFirst: "first" in start })
@@ -223,13 +223,13 @@ export class Subscription implements AsyncIterableIterator<Message> {
   }
   async next(): Promise<IteratorResult<Message, undefined>> {
     if (this._closed) await nextTurn()
-    else if (this._current?.hasMessages) this._save()
+    else if (this._current?._hasMessages) this._save()
     else {
       if (this._isRead) throw badRequest("a subscription has one reader at a time")
       this._isRead = true
       try {
         do await this._advance()
-        while (!this._closed && !this._current?.hasMessages)
+        while (!this._closed && !this._current?._hasMessages)
       } catch (error) {
         if (this._closed) return this.return()
         this._leave()
@@ -271,7 +271,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
         const { reader, failure } = source
         source.failure = undefined
         if (failure) throw failure
-        if (reader.hasMessages) {
+        if (reader._hasMessages) {
           this._current = reader
           this._sources.delete(log)
           this._sources.set(log, source)
@@ -288,7 +288,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
   private _fillOthers(): void {
     for (const source of this._sources.values()) {
       const { reader } = source
-      if (source.isFilling || source.failure || reader.hasMessages || reader.isClosed) continue
+      if (source.isFilling || source.failure || reader._hasMessages || reader.isClosed) continue
       source.isFilling = true
       reader
         .fill()

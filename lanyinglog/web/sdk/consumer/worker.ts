@@ -12,7 +12,9 @@ import { type Attempt, type Condition, writeIf } from "../conditions.js"
 import { type StartOption, parseStart } from "./cursor.js"
 import { Demand } from "./demand.js"
 import { type LanyingError, badRequest, isRefusal, unavailable } from "../errors.js"
-import { HELD_MAX, InflightJobs, encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./inflight.js"
+import { encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./decoding.js"
+import { InflightJobs } from "./inflight.js"
+import { HELD_MAX } from "./prefetched.js"
 import { GroupSearch } from "./group_search.js"
 import { AckKind, Job } from "./job.js"
 import type { JointPart } from "../producer/joint.js"
@@ -185,7 +187,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
       const job = this._inflight.nextJob(now(), fits)
       this._sendDue()
       if (job) batch.push(job)
-      else if (this._inflight._isReporting) await new Promise<void>((resolve) => this._waiting.push(resolve))
+      else if (this._inflight._reports._isReporting) await new Promise<void>((resolve) => this._waiting.push(resolve))
       else break
     }
     this._batchSizes._noteBatch(batch, splitAfter)
@@ -296,7 +298,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** Waits until the leader has confirmed the outcomes of all jobs ended so far. */
   async flush(): Promise<void> {
     const { outcomes } = this._inflight
-    while (!this._inflight._hasConfirmed(outcomes)) await this._waitProgress()
+    while (!this._inflight._outcomes._hasConfirmed(outcomes)) await this._waitProgress()
   }
 
   /**
@@ -448,7 +450,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         this._inflight.joined(header, lost, askedAt, time)
         this._demand.joined(time, !!header.wants)
         this._servers ??= this._search.servers
-        this._inflight._log = this._servers.log
+        this._inflight._prefetched._log = this._servers.log
         this._joined = { era: header.era, number }
         this._pingAt = header.reports ? time + HEARTBEAT_S : Infinity
         this._conn = conn
@@ -466,7 +468,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
           servers.seen.note(conn.lineage, lastOf(run.seqs) ?? 0)
         }
         if (servers.route) this._logs.main.seen._hasForeignJob = true
-        if (header.max_deliver != null) this._inflight._maxDeliver = header.max_deliver as number
+        if (header.max_deliver != null) this._inflight._prefetched._maxDeliver = header.max_deliver as number
         this._inflight.delivered(clock, runs, time)
       } else if (kind === Kind.settled) this._inflight.settled(number, clock, readRanges(body), time)
       else if (kind === Kind.reclaim) {
@@ -552,12 +554,12 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private _sendReports(): void {
     const conn = this._conn
     if (!conn?.isOpen) return
-    if (this._inflight._mustReportFirst) this._sendBegin(conn, false)
+    if (this._inflight._reports._mustReportFirst) this._sendBegin(conn, false)
     for (const { number, reason, trace, acks } of this._inflight.takeSettles(now())) {
       const body = encodeAcks(acks)
       conn.send(Kind.settle, this._request, { number, reason, trace, crc: crc32c(body) }, [body])
     }
-    const leaves = this._leaves && this._inflight._mayLeave
+    const leaves = this._leaves && this._inflight._outcomes._mayLeave
     this._sendBegin(conn, leaves)
     if (leaves) conn.send(Kind.unsubscribe, this._request, {})
     else if (now() >= this._pingAt) {

@@ -15,22 +15,22 @@ export declare class Logs {
     readonly _closesIdle: boolean;
     routes: Routes;
     /** Whether any node has said what the routes are. */
-    hasRoutes: boolean;
+    _hasRoutes: boolean;
     readonly main: Servers;
     readonly _reporter: StateReporter;
     /** Called after each change of the routes. */
     readonly listeners: Set<() => void>;
-    readonly publishers: Map<string, Publisher>;
+    readonly _publishers: Map<string, Publisher>;
     private readonly _others;
     private _lineage;
     private _refreshing;
     constructor(addresses: string[], _credentials: Credentials, _onRewind: ((error: LanyingError) => void) | undefined, _failFastAfter: number, _closesIdle: boolean);
     /** The connections to the log `name`. Throws `unknown_log` unless the routes have it. */
-    serversOf(name: string): Servers;
+    _serversOf(name: string): Servers;
     /** Web ports and edges serve every log. Over TCP, going straight to the log's own processes spares that of `main`. */
     private _addressesOf;
     /** The one that `overtakes` is a second producer, whose batches do not wait behind the client's increments. */
-    publisherOf(name: string, overtakes?: boolean): Publisher;
+    _publisherOf(name: string, overtakes?: boolean): Publisher;
     /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
     publish(drafts: Draft[], timeout: number, conditions: Condition[], call?: Call, overtakes?: boolean): Promise<Ack[]>;
     /** `Servers._failFast` for a write of `drafts`. */

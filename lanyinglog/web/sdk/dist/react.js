@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 178d6bbde22c3c80 */
+/* lanyinglog, Apache-2.0, sources e0a222e8d7c63fc3 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -24,7 +24,7 @@ export declare class Routes {
     /** The log that stores `topic`. */
     logOf(topic: string): string;
     /** The one log of all `messages`. Throws `bad_request` with both names if they are in two. */
-    logOfBatch(messages: {
+    _logOfBatch(messages: {
         topic: string;
     }[]): string;
     /** The logs that can have a topic which matches one of `filters`, in the order of `names`. */

@@ -115,7 +115,7 @@ export class NodeConnection {
   /** Which call of the token function its token is from. */
   _tokenNumber = 0
   /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
-  dropToken: (() => void) | undefined
+  _dropToken: (() => void) | undefined
   /** The node's reason, if it has rejected the token. */
   refusal: LanyingError | undefined
   /** For `network/socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
@@ -142,7 +142,7 @@ export class NodeConnection {
   private _transport: Transport | undefined
   private readonly _reader = new FrameReader()
   private readonly _handlers = new Map<number, (frame: Frame) => void>()
-  /** The requests without a reply so far that `dropToken` applies to. A subscription renews the token by itself. */
+  /** The requests without a reply so far that `_dropToken` applies to. A subscription renews the token by itself. */
   private readonly _repeatable = new Set<number>()
   private _usesTls = false
   private _hello!: object
@@ -318,8 +318,8 @@ export class NodeConnection {
           this._provenAfter = Infinity
           this.link._allowReplacing()
         }
-        if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this.dropToken) {
-          this.dropToken()
+        if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this._dropToken) {
+          this._dropToken()
           frame.header.code = "not_leader" // after which every user takes a new connection
         }
         if (frame.kind === Kind.routes) this._onRoutes((this._routesVersion = frame.header.version as number))

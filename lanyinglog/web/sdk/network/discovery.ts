@@ -46,7 +46,7 @@ interface Resource {
 /** What the servers of one log need of `Logs`, which keeps the routes of all. */
 export interface RouteKeeper {
   readonly main: Servers
-  readonly hasRoutes: boolean
+  readonly _hasRoutes: boolean
   readonly _reporter: StateReporter
   /** Infinite if calls never fail fast. */
   readonly _failFastAfter: number
@@ -191,7 +191,7 @@ export class Servers {
       reachability._failure = reachability._failedAttempt = this._nodes._explain()
       this._noteUnreachable()
       // Another log may have been removed or moved. And if `main` has no leader, a browser gets no welcome here.
-      const lacksRoutes = this.isWeb && toLeader && !this._logs.hasRoutes
+      const lacksRoutes = this.isWeb && toLeader && !this._logs._hasRoutes
       if ((!refusals || this.tokens.canRenew) && (this.route || lacksRoutes)) void this._logs.refresh()
     }
     return new Search(this, {
@@ -328,7 +328,7 @@ export class Servers {
       conn.refusal = new LanyingError("unsupported_version", why)
       throw conn.refusal
     }
-    if (isReused) conn.dropToken = dropToken
+    if (isReused) conn._dropToken = dropToken
     this._checkCluster(conn)
     await this._checkRoutes(conn)
     this.seen.joins(conn.lineage)
@@ -424,7 +424,7 @@ export class Servers {
       if (!conn) throw this.unavailable(timeout, outcome)
       try {
         if (now() - conn._ledAt > LEADS_S) {
-          if (this.tokens.canRenew) conn.dropToken ??= () => this.tokens.drop()
+          if (this.tokens.canRenew) conn._dropToken ??= () => this.tokens.drop()
           if (kind === Kind.ask)
             await whileWanted(
               this._askStatus(conn).then((status) => conn._requireLeader(status)),

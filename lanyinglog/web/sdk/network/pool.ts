@@ -31,7 +31,7 @@ interface Usage {
   number: number
   users: number
   free: number
-  isRetired: boolean
+  _isRetired: boolean
   releasedAt: number
 }
 type Waiter = [
@@ -79,7 +79,7 @@ export class Pool {
       this._serve()
     }
     usage.releasedAt = now()
-    if (!--usage.users && (!this._toLeader || usage.isRetired)) conn.close()
+    if (!--usage.users && (!this._toLeader || usage._isRetired)) conn.close()
     else if (request)
       conn.request(Kind.unsubscribe, {}, ({ kind }) => kind === Kind.unsubscribed && free(), [], request)
     else free()
@@ -89,7 +89,7 @@ export class Pool {
   retire({ address, isOpen, _isSilent }: NodeConnection, error: unknown): void {
     if (!isOpen || _isSilent) return // its failure is recorded already, and newer connections may be fine
     this._servers._noteFailure(failureOf(address, error), this._toLeader)
-    for (const [conn, usage] of this._usage) if (conn.address === address) usage.isRetired = true
+    for (const [conn, usage] of this._usage) if (conn.address === address) usage._isRetired = true
     this._scheduleCheck()
   }
 
@@ -98,7 +98,7 @@ export class Pool {
     for (const [conn, usage] of [...this._usage].reverse())
       for (const waiter of this._waiters) {
         const [wanted, resolve, , newerThan, slots] = waiter
-        if (!conn.isOpen || conn._isSilent || usage.free < slots || usage.isRetired) break
+        if (!conn.isOpen || conn._isSilent || usage.free < slots || usage._isRetired) break
         if (conn._tokenNumber <= newerThan) continue
         this._waiters.delete(waiter)
         if (wanted()) {
@@ -116,9 +116,9 @@ export class Pool {
     return [...this._usage.keys()].some((conn) => conn._isSilent)
   }
 
-  private _closesAt({ users, isRetired, releasedAt }: Usage): number {
+  private _closesAt({ users, _isRetired, releasedAt }: Usage): number {
     if (users) return Infinity
-    if (!this._toLeader || isRetired) return releasedAt
+    if (!this._toLeader || _isRetired) return releasedAt
     return releasedAt + LINGER_S
   }
 
@@ -157,14 +157,14 @@ export class Pool {
       const conn = await this._servers.open(this._toLeader, () => this._isAwaited(), undefined, hasAsked)
       if (conn) {
         const free = this._toLeader ? REQUESTS_MAX : (conn.welcome.subscriptions_max as number) || 1
-        const usage = { number, users: 0, free, isRetired: false, releasedAt: now() }
+        const usage = { number, users: 0, free, _isRetired: false, releasedAt: now() }
         conn._isNeeded = () => usage.users > 0 || this._waiters.size > 0
         conn._onRecovery = () => this._serve()
         this._usage.set(conn, usage)
         if (IS_MINI) {
           this.newest = conn
           // Subscriptions can move to a connection with a newer token.
-          const hasRoom = (one: Usage) => one.number > number && !one.isRetired && one.free >= usage.users
+          const hasRoom = (one: Usage) => one.number > number && !one._isRetired && one.free >= usage.users
           conn.isIdle = () => !usage.users || (!this._toLeader && [...this._usage.values()].some(hasRoom))
         }
         conn.ended.then(() => {

@@ -30,7 +30,7 @@ export async function publishOnce(
   if (!name || typeof name !== "string") throw badRequest('give each batch a unique name, like "import-7"')
   if (!drafts.length) throw badRequest("publishOnce needs a message, a put or a delete")
   const { topic } = drafts[0]
-  const { seen } = logs.serversOf(logs.routes.logOfBatch(drafts))
+  const { seen } = logs._serversOf(logs.routes._logOfBatch(drafts))
   const content = encodeBatch(new Uint8Array(16), 1, encodeRuns(identity.map(withSortedHeaders)))
   const producer = await idOf(await sha256(toBytes(name)), content)
   // A refusal then answers only the repetitions that have the same conditions.
@@ -40,7 +40,7 @@ export async function publishOnce(
     if (batch.length > 1 << 20) throw badBatch("a batch exceeds 1 MiB") // no node would answer it
     const [log, header] = await logs.askFor(topic, Kind.publish, {}, timeout, [batch])
     const acks = acksOf({ header } as Frame, log)
-    const { seen } = logs.serversOf(log)
+    const { seen } = logs._serversOf(log)
     seen.note(seen.lineage, lastOf(acks)!.seq)
     return acks
   }

@@ -71,8 +71,8 @@ interface Batch {
 /** What a publisher needs of `Logs`, to pass messages on when the routes change. */
 interface Router extends RouteKeeper {
   readonly routes: Routes
-  readonly publishers: Map<string, Publisher>
-  publisherOf(log: string): Publisher
+  readonly _publishers: Map<string, Publisher>
+  _publisherOf(log: string): Publisher
 }
 
 class SegmentJoiner extends Joiner implements JointRules<Batch> {
@@ -194,11 +194,11 @@ export class Publisher {
 
   /** Passes the segments of other logs on to their publishers, except those that some node may have. */
   reroute(): void {
-    const { routes, publishers } = this._logs
+    const { routes, _publishers: publishers } = this._logs
     const { log } = this._servers
     for (const segment of this._extract(({ drafts }) => drafts.some(({ topic }) => routes.logOf(topic) !== log)))
       try {
-        this._logs.publisherOf(routes.logOfBatch(segment.drafts))._enqueue(segment)
+        this._logs._publisherOf(routes._logOfBatch(segment.drafts))._enqueue(segment)
       } catch (error) {
         segment.settle(error as LanyingError)
       }
@@ -212,7 +212,7 @@ export class Publisher {
   }
 
   private get _awaitsOthers(): boolean {
-    for (const publisher of this._logs.publishers.values()) if (publisher._owed.has(this._servers.log)) return true
+    for (const publisher of this._logs._publishers.values()) if (publisher._owed.has(this._servers.log)) return true
     return false
   }
 
@@ -261,7 +261,7 @@ export class Publisher {
       this._busyUntil = 0
       conn._isNeeded = () => this._isBusy
       conn._onRecovery = () => this._scheduleSend()
-      const isReplyDue = () => this._sequencer.awaitsReply || this._uploads.isSending
+      const isReplyDue = () => this._sequencer.awaitsReply || this._uploads._isSending
       if (IS_MINI) conn.isIdle = () => !isReplyDue() && (conn.isDraining || !this._isBusy)
       this._scheduleSend()
       await conn.ended
@@ -292,8 +292,11 @@ export class Publisher {
     const conn = this._conn
     if (conn?._isSilent) return
     if (IS_MINI && conn?.isDraining) return
-    while (conn?.isOpen && !this._leaving && !this._uploads.isSending && !this._uploads.probes(this._queuedBytes)) {
-      this._sequencer.windowMax = Math.min(conn.link._wantsSmallFrames ? SLOW_WINDOW : 16, this._limits.producer_window)
+    while (conn?.isOpen && !this._leaving && !this._uploads._isSending && !this._uploads.probes(this._queuedBytes)) {
+      this._sequencer._windowMax = Math.min(
+        conn.link._wantsSmallFrames ? SLOW_WINDOW : 16,
+        this._limits.producer_window,
+      )
       const pause = this._busyUntil - now()
       if (pause > 0) return this._sendAfter(pause)
       if (this._queue.length && this._sequencer.hasCapacity && !this._awaitsOthers) {
@@ -331,7 +334,7 @@ export class Publisher {
       if (count && (segment.conditions || this._queue[0].conditions)) break
       count++
     }
-    if (!IS_MINI && this._conn!.welcome.joint && this._sequencer.windowMax >= WINDOW)
+    if (!IS_MINI && this._conn!.welcome.joint && this._sequencer._windowMax >= WINDOW)
       count = this._joiner!._countJoinable(this._queue) || count
     const segments = this._queue.splice(0, count)
     for (const segment of segments) this._queuedBytes -= segment.bytes

@@ -82,7 +82,7 @@ const PARTIAL_ERRORS = ["bad_batch", "bad_topic", "too_many_topics", "forbidden"
 const FORGOTTEN = ["batch_out_of_order", "producer_unknown"]
 
 export class Sequencer<B> {
-  windowMax = WINDOW
+  _windowMax = WINDOW
   newestAcked = 0
   private _id: Uint8Array
   private _lastNumber = 0
@@ -106,7 +106,7 @@ export class Sequencer<B> {
   private get _hasFreeSlot(): boolean {
     const newest = lastOf(this._window)
     if (!IS_MINI && newest && newest.state !== State.done && this._joint?._isJoint(newest.batch)) return false
-    return this._window.length < this.windowMax
+    return this._window.length < this._windowMax
   }
   get unsettled(): number {
     return this._waiting.length + this.numbered.length
@@ -131,7 +131,7 @@ export class Sequencer<B> {
     for (const flight of this._window) {
       if (flight.state === State.done) continue
       if (flight.state === State.sent) unanswered++
-      if (unanswered >= this.windowMax || flight.state === State.refused) return null
+      if (unanswered >= this._windowMax || flight.state === State.refused) return null
       if (flight.state === State.ready || (flight.state === State.held && resent(before, flight.heldAt)))
         return this._send(flight, before === null)
       before = flight

@@ -17,13 +17,13 @@ export const SLOW_WINDOW = 3
 
 export class PacedUploads {
   /** Whether it is probing or sending parts. Nothing else may be sent then. */
-  isSending = false
+  _isSending = false
   private _probedAt = -Infinity
   private _inFlight = 0
   /** Exists while frames queue up, so that replies come at the rate of the link. */
   private _meter: TransferMeter | undefined
 
-  /** `onFree` is called when `isSending` turns false. */
+  /** `onFree` is called when `_isSending` turns false. */
   constructor(
     private readonly _conn: NodeConnection,
     private readonly _log: string,
@@ -89,9 +89,9 @@ export class PacedUploads {
   }
 
   private async _alone(task: Promise<unknown>): Promise<void> {
-    this.isSending = true
+    this._isSending = true
     await task
-    this.isSending = false
+    this._isSending = false
     this._onFree()
   }
 

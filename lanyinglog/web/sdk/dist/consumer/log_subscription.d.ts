@@ -50,7 +50,7 @@ export declare class LogSubscription {
     get nextSeq(): number | undefined;
     /** `nextSeq` with the log's era. */
     get place(): string | undefined;
-    get hasMessages(): boolean;
+    get _hasMessages(): boolean;
     takeOne(): Message;
     takeAll(): Message[];
     /** Waits until it has messages, has ended or is paused. After an error it may be called again, and continues. */

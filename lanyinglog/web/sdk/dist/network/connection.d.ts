@@ -91,7 +91,7 @@ export declare class NodeConnection {
     /** Which call of the token function its token is from. */
     _tokenNumber: number;
     /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
-    dropToken: (() => void) | undefined;
+    _dropToken: (() => void) | undefined;
     /** The node's reason, if it has rejected the token. */
     refusal: LanyingError | undefined;
     /** For `network/socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
@@ -118,7 +118,7 @@ export declare class NodeConnection {
     private _transport;
     private readonly _reader;
     private readonly _handlers;
-    /** The requests without a reply so far that `dropToken` applies to. A subscription renews the token by itself. */
+    /** The requests without a reply so far that `_dropToken` applies to. A subscription renews the token by itself. */
     private readonly _repeatable;
     private _usesTls;
     private _hello;

@@ -32,7 +32,7 @@ interface Resource {
 /** What the servers of one log need of `Logs`, which keeps the routes of all. */
 export interface RouteKeeper {
     readonly main: Servers;
-    readonly hasRoutes: boolean;
+    readonly _hasRoutes: boolean;
     readonly _reporter: StateReporter;
     /** Infinite if calls never fail fast. */
     readonly _failFastAfter: number;

@@ -31,8 +31,8 @@ export interface Call {
 /** What a publisher needs of `Logs`, to pass messages on when the routes change. */
 interface Router extends RouteKeeper {
     readonly routes: Routes;
-    readonly publishers: Map<string, Publisher>;
-    publisherOf(log: string): Publisher;
+    readonly _publishers: Map<string, Publisher>;
+    _publisherOf(log: string): Publisher;
 }
 export declare class Publisher {
     private readonly _logs;

@@ -55,7 +55,7 @@ export interface JointRules<B> {
 export declare class Sequencer<B> {
     private readonly _codec;
     private readonly _joint?;
-    windowMax: number;
+    _windowMax: number;
     newestAcked: number;
     private _id;
     private _lastNumber;

@@ -11,12 +11,12 @@ export declare class PacedUploads {
     private readonly _log;
     private readonly _onFree;
     /** Whether it is probing or sending parts. Nothing else may be sent then. */
-    isSending: boolean;
+    _isSending: boolean;
     private _probedAt;
     private _inFlight;
     /** Exists while frames queue up, so that replies come at the rate of the link. */
     private _meter;
-    /** `onFree` is called when `isSending` turns false. */
+    /** `onFree` is called when `_isSending` turns false. */
     constructor(_conn: NodeConnection, _log: string, _onFree: () => void);
     /** Begins a probe if `queuedBytes` need one, and returns whether it did. */
     probes(queuedBytes: number): boolean;

@@ -1,0 +1,25 @@
+/**
+ * Says what a worker that joins again does with the outcomes that it has sent, and that are not confirmed. No I/O.
+ *
+ * A port of `client/consumer/rejoining.py`, which has a table of all kinds of job.
+ */
+import type { JobAck } from "./decoding.js"
+import { AckKind } from "./job.js"
+
+const WEAK_CLAIMS_MAX = 2048
+
+/** The fields of a `work` frame that name the failures whose retry another worker may have. */
+export interface WeakClaims {
+  failed: number[]
+  delays_ms: (number | null)[]
+}
+
+/** Returns the outcomes to send again. A release that was sent is final, because another worker may have the job. */
+export function outcomesToResend(unconfirmed: JobAck[], resendsReleases: boolean): JobAck[] {
+  return unconfirmed.filter(([kind]) => resendsReleases || kind !== AckKind.release)
+}
+
+export function weakClaimsOf(unconfirmed: JobAck[]): WeakClaims {
+  const failures = unconfirmed.filter(([kind]) => kind === AckKind.fail).slice(0, WEAK_CLAIMS_MAX)
+  return { failed: failures.map(([, seq]) => seq), delays_ms: failures.map(([, , delayMs]) => delayMs) }
+}
