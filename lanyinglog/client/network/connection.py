@@ -363,7 +363,7 @@ class NodeConnection:
         self._measure(size, self.heard_at - waits_since, is_whole=bool(messages) and not self._protocol.inside_frame)
         if self.heard_at > self.proven_after and any(isinstance(message, Acked) for _, message in messages):
             self.proven_after = math.inf
-            self.link.allow_replacing()
+            self.link.replacements.reset()
         for request, message in messages:
             if request == 0 and isinstance(message, Error):  # the node's reason for closing the connection
                 if message.code == UnsupportedVersion.code and not self._greeted:

@@ -151,7 +151,8 @@ class Servers(NodeDialler):
         untried = self.nodes.without_recent_failure(anyio.current_time()) - {suspect.address}
         if suspect.welcome.edge and untried:  # an edge greets even if its own link to the leader is stalled
             return HeadStart(tuple(untried), self.timing.head_start_s)
-        if self.link.is_replacing_often:  # if its server still greets, that is only late, like those before it
+        if self.link.replacements.are_frequent(self.link.queue_s):
+            # If the suspect's server still greets, it is only late, like those before it.
             handshake_s = HANDSHAKE_ROUND_TRIPS * suspect.greeting_s
             return HeadStart((suspect.address,), self.timing.head_start_s + handshake_s)
         if suspect.welcome.edge:

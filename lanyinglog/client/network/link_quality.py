@@ -12,6 +12,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
+from lanyinglog.client.network.replacements import Replacements
+
 FRAME_BYTES = 4 << 10
 """The size of a small frame. It takes 1.6 s at 20 kbit/s."""
 SLOW_BYTES_S = 32_000
@@ -24,12 +26,6 @@ QUEUE_S_MAX = 8.0
 MEMORY_S = 60.0
 BREAKS_MAX = 2
 """How many connections, each opened after the last one failed, are a sign."""
-REPLACEMENTS_MAX = 3
-REPLACEMENTS_APART_S = 8.0
-"""A connection that needs no spare for this long has been a good one."""
-EDGE_KEPT_S = 20.0
-EDGE_MOVES = 2
-"""With a single move, only the first of several busy connections would leave a late edge."""
 PROVEN_BYTES = 2 << 20
 """A connection that carries this much has room for any frame."""
 
@@ -79,8 +75,8 @@ class Link:
         self._small_until = self._slow_until = -math.inf
         self._queue_s = 0.0
         self._breaks = 0
-        self._broke_at = self._spare_at = self._counted_at = self._others_tried_at = -math.inf
-        self._replacements = 0
+        self._broke_at = -math.inf
+        self.replacements = Replacements(now)
 
     @property
     def wants_small_frames(self) -> bool:
@@ -92,41 +88,6 @@ class Link:
         if self._slow_until > -math.inf and self._now() < self._slow_until:
             return self._queue_s
         return 0.0
-
-    @property
-    def replacing_is_futile(self) -> bool:
-        """A server may greet at once and yet answer late: under backpressure, or as an edge behind a slow link."""
-        return self._replacements > REPLACEMENTS_MAX
-
-    @property
-    def is_replacing_often(self) -> bool:
-        """Whether one more spare of a silent connection's server would show that `replacing_is_futile`."""
-        return self._replacements >= REPLACEMENTS_MAX and self._has_recent_spare
-
-    @property
-    def _has_recent_spare(self) -> bool:
-        return self._now() - self._spare_at <= REPLACEMENTS_APART_S + self.queue_s
-
-    def note_spare(self, opened_at: float) -> None:
-        """A connection is silent, although its server has answered on a spare one."""
-        if not self._has_recent_spare:
-            self._replacements = 0
-        if opened_at >= self._counted_at or not self._replacements:  # one change of network ends many connections
-            self._replacements += 1
-            self._counted_at = self._now()
-        self._spare_at = self._now()
-
-    def allow_replacing(self) -> None:
-        """A replacement has helped, or keeping a silent connection has not."""
-        self._replacements = 0
-
-    def note_late_edge(self) -> None:
-        """An edge has answered late. Others may have recovered, so they are tried once in each `EDGE_KEPT_S`."""
-        now = self._now()
-        if now - self._others_tried_at > EDGE_KEPT_S:
-            self._others_tried_at = now
-            self._replacements = REPLACEMENTS_MAX - EDGE_MOVES
-            self._counted_at = -math.inf
 
     def note_trickle(self, bytes_s: float) -> None:
         self._small_until = self._slow_until = self._now() + MEMORY_S

@@ -199,7 +199,7 @@ class Watcher:
         if before < State.SILENT <= verdict.state:
             self._note_silence()
         if verdict.state is State.GONE and self._search is not None and self._conn.welcome.edge:
-            self._conn.link.allow_replacing()  # at a leader, further resends would only add to its load
+            self._conn.link.replacements.reset()  # at a leader, further resends would only add to its load
         if before >= State.LATE:
             self._conn.extend_limits(now - self._checked_at)
         if verdict.state < before:
@@ -219,7 +219,7 @@ class Watcher:
             link.wants_small_frames,
             self._kind_of_spare(),
             self._kept_s_max,
-            link.replacing_is_futile,
+            link.replacements.are_futile,
         )
 
     def _note_silence(self) -> None:
@@ -241,9 +241,9 @@ class Watcher:
     def _note_recovery(self, tasks: TaskGroup) -> None:
         self._conn.on_heard = self._conn.silent_at = None
         has_other_edges = self._conn.welcome.edge and len(self._servers.nodes.addresses) > 1
-        if has_other_edges and self._conn.link.replacing_is_futile:
+        if has_other_edges and self._conn.link.replacements.are_futile:
             self._liveness.forget_round_trip()
-            self._conn.link.note_late_edge()
+            self._conn.link.replacements.note_late_edge()
         if self._search is not None:
             self._search.cancel()
         spare, self._spare = self._spare, None
@@ -270,11 +270,11 @@ class Watcher:
                 await spare.aclose()
                 return
             if spare.welcome.edge or spare.welcome.node == self._conn.welcome.node:
-                link.note_spare(self._began_at)
+                link.replacements.note_spare(self._began_at, link.queue_s)
             spare.proven_after = self._now() + PROVING_SILENCES * self._silence_s
             self._spare = spare
             self._check_due.ring()
-            if not link.replacing_is_futile or self._kind_of_spare() is Spare.OTHER_NODE:
+            if not link.replacements.are_futile or self._kind_of_spare() is Spare.OTHER_NODE:
                 return
             await anyio.sleep(REDIAL_S + link.queue_s)
             self._spare = None
@@ -286,7 +286,7 @@ class Watcher:
         if self._spare.welcome.node == self._conn.welcome.node:
             return Spare.SAME_NODE
         is_behind_balancer = self._spare.address == self._conn.address
-        if self._spare.welcome.edge and is_behind_balancer and self._conn.link.replacing_is_futile:
+        if self._spare.welcome.edge and is_behind_balancer and self._conn.link.replacements.are_futile:
             return Spare.SAME_NODE  # both forward to one leader, and the client can't ask for its own edge
         return Spare.OTHER_NODE
 
