@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e0a222e8d7c63fc3 */
+/* lanyinglog, Apache-2.0, sources fe4260054838973f */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e0a222e8d7c63fc3 */
+/* lanyinglog, Apache-2.0, sources fe4260054838973f */
 
 "use strict";
 var __defProp = Object.defineProperty;

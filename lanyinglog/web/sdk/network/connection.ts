@@ -316,7 +316,7 @@ export class NodeConnection {
         this._unanswered.delete(frame.request)
         if (this._heardAt > this._provenAfter && frame.kind === Kind.acked) {
           this._provenAfter = Infinity
-          this.link._allowReplacing()
+          this.link._replacements._reset()
         }
         if (this._repeatable.delete(frame.request) && frame.header.code === "forbidden" && this._dropToken) {
           this._dropToken()

@@ -221,9 +221,9 @@ export class Servers {
       } else if (wasSilent && !conn._isSilent) {
         this._noteAnswer(conn)
         const hasOtherEdges = conn.welcome.edge && this.addresses.length > 1
-        if (hasOtherEdges && this.link._replacingIsFutile) {
+        if (hasOtherEdges && this.link._replacements._areFutile) {
           conn._watcher!._liveness._forgetRoundTrip()
-          this.link._noteLateEdge()
+          this.link._replacements._noteLateEdge()
         }
         conn._onRecovery()
       }

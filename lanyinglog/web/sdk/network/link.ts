@@ -5,6 +5,7 @@
  * wait behind them.
  */
 import { now } from "../platform/platform.js"
+import { Replacements } from "./replacements.js"
 
 export { now }
 
@@ -22,10 +23,6 @@ const QUEUE_S_MAX = 8
 /** What HTTP, which has no ping, adds to its timeouts on a slow link. */
 const SLOW_HTTP_S = 14
 const BREAKS_MAX = 2
-const REPLACEMENTS_MAX = 3
-const REPLACEMENTS_APART_S = 8
-const EDGE_KEPT_S = 20
-const EDGE_MOVES = 2
 /** A node waits up to 2 s for a pusher before it answers. */
 const ANSWER_S_MIN = 2.5
 /** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
@@ -86,10 +83,7 @@ export class Link {
   /** The number of successive connections that have broken, and when the last one did. */
   private _breaks = 0
   private _brokeAt = 0
-  private _replacements = 0
-  private _spareAt = 0
-  private _countedAt = 0
-  private _othersTriedAt = -Infinity
+  readonly _replacements = new Replacements(this)
 
   get _wantsSmallFrames(): boolean {
     return now() < this._smallUntil
@@ -116,36 +110,6 @@ export class Link {
   noteAnswer(seconds: number): void {
     this._answeredInS = Math.min(seconds, this._lastAnswerS)
     this._lastAnswerS = seconds
-  }
-  get _replacingIsFutile(): boolean {
-    return this._replacements > REPLACEMENTS_MAX
-  }
-  /** Whether one more spare of a silent connection's server would show that replacing is futile. */
-  get _isReplacingOften(): boolean {
-    return this._replacements >= REPLACEMENTS_MAX && this._hasRecentSpare
-  }
-  private get _hasRecentSpare(): boolean {
-    return now() - this._spareAt <= REPLACEMENTS_APART_S + this._queueS
-  }
-  /** A connection is silent, although its server has answered on a spare one. */
-  _noteSpare(usedSince: number): void {
-    if (!this._hasRecentSpare) this._replacements = 0
-    if (usedSince >= this._countedAt || !this._replacements) {
-      this._replacements++
-      this._countedAt = now()
-    }
-    this._spareAt = now()
-  }
-  /** A replacement has helped, or keeping a silent connection has not. */
-  _allowReplacing(): void {
-    this._replacements = 0
-  }
-  /** An edge has answered late. Others may have recovered, so they are tried once in each `EDGE_KEPT_S`. */
-  _noteLateEdge(): void {
-    if (now() - this._othersTriedAt <= EDGE_KEPT_S) return
-    this._othersTriedAt = now()
-    this._replacements = REPLACEMENTS_MAX - EDGE_MOVES
-    this._countedAt = 0
   }
   _noteTrickle(meter: TransferMeter): void {
     this._bytesS = meter._bytesS

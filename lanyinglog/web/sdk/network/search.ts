@@ -85,7 +85,7 @@ export class Search {
     const servers = this._servers
     const { _toLeader: toLeader, _suspect: suspect } = this._options
     const hasUntriedEdge = servers._writesAtEdge && servers._nodes._hasUntried(suspect)
-    if (toLeader && suspect && servers.link._isReplacingOften && !hasUntriedEdge) {
+    if (toLeader && suspect && servers.link._replacements._areFrequent && !hasUntriedEdge) {
       void this._attempt(suspect) // if it still greets, it is only late, and another edge would be as late
       this._favourite = this._tried[0]
     }

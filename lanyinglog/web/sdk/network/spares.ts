@@ -33,7 +33,7 @@ export class Spares {
     const search = this._searches.get(conn)
     const state = conn._watcher!._state
     if (state >= State.silent) conn._provenAfter = Infinity
-    if (search && state === State.gone && conn.welcome.edge) conn.link._allowReplacing()
+    if (search && state === State.gone && conn.welcome.edge) conn.link._replacements._reset()
     if (!conn.isOpen) {
       if (search && conn._isMissed) search._timer = setTimeout(() => this._drop(conn), CLAIM_MS)
       else this._drop(conn)
@@ -65,14 +65,14 @@ export class Spares {
     search._conn = conn
     conn._provenAfter = now() + PROVING_SILENCES * watcher._liveness._silenceS
     const isSameNode = conn.welcome.node === suspect.welcome.node
-    if (isSameNode || conn.welcome.edge) conn.link._noteSpare(suspect._usedSince)
+    if (isSameNode || conn.welcome.edge) conn.link._replacements._noteSpare(suspect._usedSince)
     // Edges forward to one leader, and behind a balancer the client can't ask for its own.
     const isBalancedEdge = conn.welcome.edge && conn.address === suspect.address
-    const isNoBetter = isSameNode || (isBalancedEdge && conn.link._replacingIsFutile)
+    const isNoBetter = isSameNode || (isBalancedEdge && conn.link._replacements._areFutile)
     watcher._spare = isNoBetter ? Spare.sameNode : Spare.otherNode
     watcher._check()
     let redial: ReturnType<typeof setTimeout> | undefined
-    if (isNoBetter && conn.link._replacingIsFutile)
+    if (isNoBetter && conn.link._replacements._areFutile)
       redial = setTimeout(() => isUnclaimed() && conn.close(), 1000 * (REDIAL_S + conn.link._queueS))
     await conn.ended
     clearTimeout(redial)

@@ -122,7 +122,7 @@ export class Watcher implements Suspect {
       wantsSmallFrames: conn.link._wantsSmallFrames,
       spare: this._spare,
       keptSMax: conn._isNeeded() ? conn._keptSMax : 0,
-      replacingIsFutile: conn.link._replacingIsFutile,
+      replacingIsFutile: conn.link._replacements._areFutile,
     })
     const onTimer = () => {
       conn._noteDrain()

@@ -5,6 +5,7 @@
  * wait behind them.
  */
 import { now } from "../platform/platform.js";
+import { Replacements } from "./replacements.js";
 export { now };
 /** The size of a small frame. It takes 1.6 s at 20 kbit/s. */
 export declare const FRAME_BYTES: number;
@@ -50,10 +51,7 @@ export declare class Link {
     /** The number of successive connections that have broken, and when the last one did. */
     private _breaks;
     private _brokeAt;
-    private _replacements;
-    private _spareAt;
-    private _countedAt;
-    private _othersTriedAt;
+    readonly _replacements: Replacements;
     get _wantsSmallFrames(): boolean;
     /** How long a ping may wait behind other frames. It is 0 unless data has trickled lately. */
     get _queueS(): number;
@@ -64,16 +62,6 @@ export declare class Link {
     /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
     suspectAll(silentS: number): void;
     noteAnswer(seconds: number): void;
-    get _replacingIsFutile(): boolean;
-    /** Whether one more spare of a silent connection's server would show that replacing is futile. */
-    get _isReplacingOften(): boolean;
-    private get _hasRecentSpare();
-    /** A connection is silent, although its server has answered on a spare one. */
-    _noteSpare(usedSince: number): void;
-    /** A replacement has helped, or keeping a silent connection has not. */
-    _allowReplacing(): void;
-    /** An edge has answered late. Others may have recovered, so they are tried once in each `EDGE_KEPT_S`. */
-    _noteLateEdge(): void;
     _noteTrickle(meter: TransferMeter): void;
     /** A connection was lost while a frame was on its way. */
     _noteBreak(openedAt: number): void;
