@@ -55,7 +55,7 @@ export class Logs {
       const own = this._addressesOf(route)
       servers = new Servers(own.length ? own : this.main.addresses, this._credentials, this, route)
       this._others.set(name, servers)
-      if (this.main.isClosed) servers.close()
+      if (this.main._isClosed) servers.close()
     }
     return servers
   }

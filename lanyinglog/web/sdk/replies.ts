@@ -58,7 +58,7 @@ export class Requester {
   ) {}
 
   async request(topic: string, payload: Payload, options: RequestOptions, timeout: number): Promise<Message> {
-    if (this._logs.main.isClosed) throw await nextTurn().then(() => notSent(CLOSED))
+    if (this._logs.main._isClosed) throw await nextTurn().then(() => notSent(CLOSED))
     refuseConditions(options)
     const deadline = now() + timeout
     if (IS_MINI) await awaitSeed(this._logs.main, timeout)

@@ -27,7 +27,7 @@ const PROGRESS_S = 25
 export class LogSubscription {
   /** Whether the start is fixed, so that later messages of other logs are newer than the subscription. */
   hasBegun = false
-  isClosed = false
+  _isClosed = false
   private readonly _backoff: Backoff
   private _conn: NodeConnection | null = null
   private _request = 0
@@ -76,7 +76,7 @@ export class LogSubscription {
       await this._begun
     } catch (error) {
       this._begun = null // the next call tries again
-      if (!this.isClosed) throw error
+      if (!this._isClosed) throw error
     }
   }
 
@@ -84,7 +84,7 @@ export class LogSubscription {
   private async _begin(): Promise<void> {
     const isNew = "new" in this._cursor.start
     const toLast = this._toLast
-    const wanted = () => !this.isClosed
+    const wanted = () => !this._isClosed
     const { last_seq } =
       isNew || toLast ? await this._servers.ask(Kind.newest, {}, this._timeout, undefined, wanted) : {}
     if (isNew) this._cursor.beginAt((last_seq as number) + 1)
@@ -134,7 +134,7 @@ export class LogSubscription {
   /** Starts one if the connection is lost, and no reader seeks the next. */
   private _startPlaceholder(): void {
     if (this._conn || this._placeholder || this._isFilling) return
-    if (this.isClosed || this._isPaused || this._forbidden || this._cursor.until !== null) return
+    if (this._isClosed || this._isPaused || this._forbidden || this._cursor.until !== null) return
     if (hasTcp() && !this._servers.tokens._isGiven) return // a backend without a user is in no list
     const { filters, keyPrefix } = this._cursor
     const header = { log: this._servers.log, filters, key_prefix: keyPrefix, progress_s: PROGRESS_S }
@@ -155,13 +155,13 @@ export class LogSubscription {
   }
 
   private async _fill(): Promise<void> {
-    if (!this.isClosed) this._servers.enter(this)
+    if (!this._isClosed) this._servers.enter(this)
     this._deadline = 0 // the timeout starts with this call
     this._readAt = now()
     await this.ready()
     for (;;) {
       this._onMove()
-      if (this.isClosed || this._isPaused) return this._leave()
+      if (this._isClosed || this._isPaused) return this._leave()
       const failure = this._failure
       this._failure = null
       if (failure) throw failure
@@ -224,7 +224,7 @@ export class LogSubscription {
   /** Returns with a connection, or throws why there is none. */
   private async _connect(): Promise<void> {
     const deadline = (this._deadline ||= now() + this._timeout)
-    const wanted = () => !this.isClosed && now() < deadline
+    const wanted = () => !this._isClosed && now() < deadline
     const { pool, tokens } = this._servers
     const { calls } = tokens
     let newerThan: number | undefined
@@ -238,20 +238,20 @@ export class LogSubscription {
       this._endPlaceholder() // only now, or its connection would close with it
       conn._expectMessages(this._timeout, this._servers.isWeb)
       try {
-        if (this.isClosed) this._leave()
+        if (this._isClosed) this._leave()
         else await whileWanted(this._subscribe(conn), wanted)
         return
       } catch (error) {
         // A token from before this call may lack a right that the user has now. A later one is final.
         const needsToken = conn._tokenNumber <= calls && this._servers._mayGainRight(error, calls)
-        this._leave(isPermanent(error) || this.isClosed ? undefined : error)
+        this._leave(isPermanent(error) || this._isClosed ? undefined : error)
         if (needsToken) newerThan = calls
         else if (this._mustReport(error)) throw error
       }
     }
     this._deadline = 0
     this._backoff.reset() // or the next read could spend its whole timeout in one pause
-    if (!this.isClosed) throw this._servers.unavailable(this._timeout)
+    if (!this._isClosed) throw this._servers.unavailable(this._timeout)
   }
 
   /**
@@ -341,7 +341,7 @@ export class LogSubscription {
 
   /** Ends the subscription. `place` remains valid. */
   close(): void {
-    this.isClosed = true
+    this._isClosed = true
     this._endPlaceholder()
     this._servers.resources.delete(this)
     this._leave()

@@ -131,7 +131,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
     const logs = this._only ? [this._only] : routes.logsOf(this._filters)
     for (const [log, { servers, reader }] of this._sources) {
       this._hasBegun ||= reader.hasBegun
-      if (servers.removal && !reader.isClosed) this._removed.push(servers.removal)
+      if (servers.removal && !reader._isClosed) this._removed.push(servers.removal)
       if (servers.removal || !logs.includes(log)) {
         reader.close()
         this._sources.delete(log)
@@ -277,7 +277,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
           this._sources.set(log, source)
           return this._fillOthers()
         }
-        isOpen ||= !reader.isClosed
+        isOpen ||= !reader._isClosed
       }
       if (!isOpen) return this.close()
       this._fillOthers()
@@ -288,7 +288,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
   private _fillOthers(): void {
     for (const source of this._sources.values()) {
       const { reader } = source
-      if (source.isFilling || source.failure || reader._hasMessages || reader.isClosed) continue
+      if (source.isFilling || source.failure || reader._hasMessages || reader._isClosed) continue
       source.isFilling = true
       reader
         .fill()

@@ -43,7 +43,7 @@ export class TransactionQueue {
     if (this._requests >= REQUESTS_MAX) return
     for (const txn of this._waiting.splice(0)) {
       if (txn.jobs.some((job) => job.lost)) txn.reject(new LanyingError("lost", "a job is lost"))
-      else if (!this._conn.isOpen) txn.reject(unavailable("the connection has ended"))
+      else if (!this._conn._isOpen) txn.reject(unavailable("the connection has ended"))
       else this._waiting.push(txn)
     }
     while (this._waiting.length && this._requests < REQUESTS_MAX) void this._send(this._take())

@@ -503,7 +503,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     // slightly early.
     clearTimeout(this._deadlineTimer)
     const dueAt = Math.min(this._inflight._extendAt, this._pingAt)
-    if (conn.isOpen) this._deadlineTimer = setTimeout(() => this._notifyProgress(), 1000 * (dueAt - now()) + 9)
+    if (conn._isOpen) this._deadlineTimer = setTimeout(() => this._notifyProgress(), 1000 * (dueAt - now()) + 9)
   }
 
   /** The demand follows in a microtask, so that all callers of `next` that can start a job have done so. */
@@ -516,14 +516,14 @@ export class Jobs implements AsyncIterableIterator<Job> {
 
   /** `want` goes before the jobs that it releases, or the leader would answer with the same messages. */
   private _sendWant(): void {
-    if (!this._conn?.isOpen || this._leaves) return
+    if (!this._conn?._isOpen || this._leaves) return
     const want = this._demand.update(this._inflight, this._freeSlots, now())
     if (want) this._conn.send(Kind.want, this._request, want)
   }
 
   private _sendDemand(): void {
     this._isDemandQueued = false
-    if (!this._conn?.isOpen || this._leaves) return
+    if (!this._conn?._isOpen || this._leaves) return
     if (!this._demand._isStopping && this._wakeSlot()) return
     this._sendWant()
     this._sendReports()
@@ -553,7 +553,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** Sends outcomes, announcements and heartbeats that are due. */
   private _sendReports(): void {
     const conn = this._conn
-    if (!conn?.isOpen) return
+    if (!conn?._isOpen) return
     if (this._inflight._reports._mustReportFirst) this._sendBegin(conn, false)
     for (const { number, reason, trace, acks } of this._inflight.takeSettles(now())) {
       const body = encodeAcks(acks)

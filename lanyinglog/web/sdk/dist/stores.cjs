@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources fe4260054838973f */
+/* lanyinglog, Apache-2.0, sources b0d8ffa08e445287 */
 
 "use strict";
 var __defProp = Object.defineProperty;

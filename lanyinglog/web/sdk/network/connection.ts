@@ -80,7 +80,7 @@ export class NodeConnection {
   welcome!: Fields
   /** Resolves to the reason why the connection ended: empty if the client closed it deliberately. */
   readonly ended: Promise<string>
-  isOpen = true
+  _isOpen = true
   /** Why it has ended, unless the client closed it deliberately. */
   _failure: NodeFailure | undefined
   /** Whether it has failed while it was needed. */
@@ -170,7 +170,7 @@ export class NodeConnection {
   /** Connects and completes the handshake, or throws. It has no timeout: `close` ends it. */
   async _open(tls?: TlsOptions, token?: string, log?: string): Promise<void> {
     const { address } = this
-    const slot = IS_MINI && (await takeSlot(() => this.isOpen))
+    const slot = IS_MINI && (await takeSlot(() => this._isOpen))
     const features = ["ask", "groups", "tables", "parts", "history"]
     // A client with the feature `logs` may create a group that spans logs, so others must not name it.
     if (!this._toLeader || this._maySpan) features.push("logs")
@@ -185,7 +185,7 @@ export class NodeConnection {
       this._transport = isWeb(address)
         ? openWebSocket(this, `${address}/ws${this._toLeader && !log ? "?to=leader" : ""}`, SUBPROTOCOL)
         : await openTcp(this, address, tls)
-      if (!this.isOpen) this._transport.close()
+      if (!this._isOpen) this._transport.close()
     } catch (error) {
       this.lose((error as Error).message)
     }
@@ -202,7 +202,7 @@ export class NodeConnection {
   }
 
   private _requireOpen(): void {
-    if (!this.isOpen) throw errorOf(this._lost)
+    if (!this._isOpen) throw errorOf(this._lost)
   }
 
   /** Throws unless `status`, which the node has just sent, is that of a leader. */
@@ -251,7 +251,7 @@ export class NodeConnection {
 
   /** Whether a frame is arriving, and slowly. */
   get _isTrickling(): boolean {
-    return this.isOpen && !!this._meter?.isSlow
+    return this._isOpen && !!this._meter?.isSlow
   }
 
   /** Sends a request. `answer` gets its replies until `forget`, and an error frame if the connection ends. */
@@ -271,7 +271,7 @@ export class NodeConnection {
     return id
   }
   send(kind: number, request: number, header: object, body?: Uint8Array[]): void {
-    if (!this.isOpen) return this._handlers.get(request)?.(this._lost)
+    if (!this._isOpen) return this._handlers.get(request)?.(this._lost)
     const frame = encodeFrame(kind, request, header, body)
     this._carriedBytes += frame.length
     this._unheardBytes += frame.length
@@ -311,7 +311,7 @@ export class NodeConnection {
     this.link._needsNetwork = !isOffline() && !LOOPBACK.test(this.address)
     try {
       for (const frame of this._reader.read(data)) {
-        if (!this.isOpen) return
+        if (!this._isOpen) return
         if (frame.request === 0 && frame.kind === Kind.error) throw errorOf(frame)
         this._unanswered.delete(frame.request)
         if (this._heardAt > this._provenAfter && frame.kind === Kind.acked) {
@@ -389,7 +389,7 @@ export class NodeConnection {
 
   /** Like `close`, when the network or the node has failed. */
   lose(why?: string, kind = this._kindOfLoss): void {
-    if (this.isOpen && (this._meter || this._unconfirmedBytes > PACKET_BYTES)) this.link._noteBreak(this._openedAt)
+    if (this._isOpen && (this._meter || this._unconfirmedBytes > PACKET_BYTES)) this.link._noteBreak(this._openedAt)
     this.close(why || "closed or refused", kind)
   }
   _closeSilent(): void {
@@ -401,8 +401,8 @@ export class NodeConnection {
   }
 
   close(why = "", kind: FailureKind = "refused"): void {
-    if (!this.isOpen) return
-    this.isOpen = false
+    if (!this._isOpen) return
+    this._isOpen = false
     this._watcher?._stop()
     this._transport?.close()
     const message = why && `${this.address}: ${why}`

@@ -63,7 +63,7 @@ export class Servers {
   readonly _closesIdle: boolean
   /** The name of the log. */
   readonly log: string
-  isClosed = false
+  _isClosed = false
   /** Set when the log has been removed. */
   removal: LanyingError | undefined
   readonly tokens: Tokens
@@ -135,7 +135,7 @@ export class Servers {
 
   /** Registers `resource` to be closed with the client. Throws if the client is already closed. */
   enter(resource: Resource): void {
-    if (this.isClosed) throw notSent(CLOSED)
+    if (this._isClosed) throw notSent(CLOSED)
     this.resources.add(resource)
   }
 
@@ -163,7 +163,7 @@ export class Servers {
     try {
       const spare = this._spares._claim(toLeader, maySpan, wanted)
       if (spare) conn = await spare
-      if (!conn?.isOpen) {
+      if (!conn?._isOpen) {
         if (!hasAsked) this.tokens.expire()
         conn = await this._search(toLeader, maySpan, wanted)
       }
@@ -183,7 +183,7 @@ export class Servers {
   ): Promise<NodeConnection | null> {
     const reachability = this._reachability(toLeader)
     const onFailedRound = (refusals: number, refusal?: NodeFailure) => {
-      const isAwaited = suspect?.isOpen ? suspect._isSilent : reachability._seekers > 0
+      const isAwaited = suspect?._isOpen ? suspect._isSilent : reachability._seekers > 0
       if (!isAwaited) return
       // One refusal proves nothing: a token may just have expired, or a node may have died in the handshake.
       if (refusals > 1) this._logs._reporter._refusal = refusal
@@ -256,7 +256,7 @@ export class Servers {
   /** Whether calls may fail fast. Those with a token that is refused get that error instead. */
   private get _mayFailFast(): boolean {
     if (this._logs._reporter._refusal?.kind === "unauthorized") return false
-    return this._logs._failFastAfter < Infinity && !this.isClosed && !this.removal
+    return this._logs._failFastAfter < Infinity && !this._isClosed && !this.removal
   }
 
   /** Calls that fail fast seek no connection, so the client must. Returns whether it does. */
@@ -292,7 +292,7 @@ export class Servers {
       return await Promise.race([tokens.get(), late])
     } catch (error) {
       if (!tokens.kept) tokens.drop()
-      if (!this.isClosed && error !== this._tokenError) warn((this._tokenError = error))
+      if (!this._isClosed && error !== this._tokenError) warn((this._tokenError = error))
       throw error
     } finally {
       clearTimeout(timer)
@@ -463,7 +463,7 @@ export class Servers {
     wake()
   }
   close(): void {
-    this.isClosed = true
+    this._isClosed = true
     this._spares.close()
     this.resources.forEach((resource) => resource.close())
     wake()

@@ -86,8 +86,8 @@ export class Pool {
   }
 
   /** Sends new users to another node than that of `conn`, if there is one. */
-  retire({ address, isOpen, _isSilent }: NodeConnection, error: unknown): void {
-    if (!isOpen || _isSilent) return // its failure is recorded already, and newer connections may be fine
+  retire({ address, _isOpen, _isSilent }: NodeConnection, error: unknown): void {
+    if (!_isOpen || _isSilent) return // its failure is recorded already, and newer connections may be fine
     this._servers._noteFailure(failureOf(address, error), this._toLeader)
     for (const [conn, usage] of this._usage) if (conn.address === address) usage._isRetired = true
     this._scheduleCheck()
@@ -98,7 +98,7 @@ export class Pool {
     for (const [conn, usage] of [...this._usage].reverse())
       for (const waiter of this._waiters) {
         const [wanted, resolve, , newerThan, slots] = waiter
-        if (!conn.isOpen || conn._isSilent || usage.free < slots || usage._isRetired) break
+        if (!conn._isOpen || conn._isSilent || usage.free < slots || usage._isRetired) break
         if (conn._tokenNumber <= newerThan) continue
         this._waiters.delete(waiter)
         if (wanted()) {

@@ -38,7 +38,7 @@ const POLLS_IN_FLIGHT_MAX = 4
 /** What a search needs of `Servers`, which explains the members. */
 export interface Dialer {
   readonly isWeb: boolean
-  readonly isClosed: boolean
+  readonly _isClosed: boolean
   readonly removal: LanyingError | undefined
   readonly link: Link
   readonly tokens: { readonly canRenew: boolean; drop(): void }
@@ -92,9 +92,9 @@ export class Search {
     const stopListening = onOnline(() => this._startOver())
     try {
       while (this._options._wanted()) {
-        if (servers.isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
+        if (servers._isClosed) throw await nextTurn().then(() => unavailable(CLOSED))
         if (servers.removal) throw servers.removal
-        const found = [...this._usable].find((conn) => conn.isOpen && !this._awaitsEarlierEdge(conn))
+        const found = [...this._usable].find((conn) => conn._isOpen && !this._awaitsEarlierEdge(conn))
         if (found) {
           this._forget(found)
           return found

@@ -16,7 +16,7 @@ const TURN_S = 1
 const CHECK_MS = 20
 
 interface Connection {
-  readonly isOpen: boolean
+  readonly _isOpen: boolean
   readonly welcome?: object
   /** Absent until the connection is in use. */
   isIdle?: () => boolean
@@ -53,8 +53,8 @@ export function freeSlot(slot: SocketSlot): void {
 /** Reserves `conn` until it closes, for a subscription or a worker. Throws `too_many_sockets`. */
 export function hold(conn: Connection): void {
   const slot = [...slots].find((one) => one.conn === conn)
-  if (!isMiniProgram() || !slot || slot.isHeld || !conn.isOpen) return
-  const held = [...slots].filter((one) => one.isHeld && one.conn!.isOpen)
+  if (!isMiniProgram() || !slot || slot.isHeld || !conn._isOpen) return
+  const held = [...slots].filter((one) => one.isHeld && one.conn!._isOpen)
   if (held.length >= HELD_MAX && !closeOneIdle(held))
     throw new LanyingError(
       "too_many_sockets",
@@ -66,7 +66,7 @@ export function hold(conn: Connection): void {
 }
 
 function closeOneIdle(among: SocketSlot[]): boolean {
-  const idle = among.find(({ conn }) => conn?.isOpen && conn.isIdle?.())
+  const idle = among.find(({ conn }) => conn?._isOpen && conn.isIdle?.())
   idle?.conn!.close()
   return !!idle
 }
@@ -91,7 +91,7 @@ function makeRoom(): void {
   const all = [...slots]
   const waiting = [...waiters].filter(([wanted]) => wanted())
   // A socket that was given up before its welcome may still be connecting, and then keeps its slot for long.
-  const lacksRoom = () => all.filter(({ conn }) => conn?.welcome && !conn.isOpen).length < waiting.length
+  const lacksRoom = () => all.filter(({ conn }) => conn?.welcome && !conn._isOpen).length < waiting.length
   while (closeOneIdle(all.filter(({ conn }) => conn?.isDraining)));
   for (const { conn } of all) if (conn?._isSilent && lacksRoom()) conn._closeSilent()
   while (lacksRoom() && closeOneIdle(all));

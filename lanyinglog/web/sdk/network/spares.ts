@@ -34,7 +34,7 @@ export class Spares {
     const state = conn._watcher!._state
     if (state >= State.silent) conn._provenAfter = Infinity
     if (search && state === State.gone && conn.welcome.edge) conn.link._replacements._reset()
-    if (!conn.isOpen) {
+    if (!conn._isOpen) {
       if (search && conn._isMissed) search._timer = setTimeout(() => this._drop(conn), CLAIM_MS)
       else this._drop(conn)
     } else if (state < State.suspect) this._drop(conn)
@@ -44,7 +44,7 @@ export class Spares {
   /** The spare of a lost connection of this kind, if there is one. */
   _claim(toLeader: boolean, maySpan: boolean, wanted: () => boolean): Opening | undefined {
     for (const [lost, search] of this._searches) {
-      if (lost.isOpen || lost._toLeader !== toLeader || lost._maySpan !== maySpan) continue
+      if (lost._isOpen || lost._toLeader !== toLeader || lost._maySpan !== maySpan) continue
       this._searches.delete(lost)
       clearTimeout(search._timer)
       search._wanted = wanted

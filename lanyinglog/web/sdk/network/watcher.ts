@@ -17,7 +17,7 @@ const QUIET_SHARE = 5 / 8
 interface Watched {
   readonly address: string
   readonly link: Link
-  readonly isOpen: boolean
+  readonly _isOpen: boolean
   readonly _heardAt: number
   readonly _activeUntil: number
   readonly _replyDueSince: number | null
@@ -110,7 +110,7 @@ export class Watcher implements Suspect {
   _check(): void {
     const conn = this._conn
     const liveness = this._liveness
-    if (!conn.isOpen) return
+    if (!conn._isOpen) return
     if (this._pingedAt === undefined) liveness._silenceS = this._silenceS
     const time = now()
     const [state, checkAt, mustPing] = liveness.check(time, {

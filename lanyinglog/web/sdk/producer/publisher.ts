@@ -161,7 +161,7 @@ export class Publisher {
 
   /** Publishes `drafts` atomically, in call order. */
   async publish(drafts: Draft[], timeout: number, call: Call = {}, conditions?: Uint8Array): Promise<Ack[]> {
-    if (this._servers.isClosed) throw await nextTurn().then(() => notSent(CLOSED))
+    if (this._servers._isClosed) throw await nextTurn().then(() => notSent(CLOSED))
     if (this._queuedBytes > QUEUE_BYTES_MAX)
       throw notSent(`${QUEUE_BYTES_MAX >> 20} MiB are queued: await some calls first`)
     return new Promise((resolve, reject) => {
@@ -292,7 +292,7 @@ export class Publisher {
     const conn = this._conn
     if (conn?._isSilent) return
     if (IS_MINI && conn?.isDraining) return
-    while (conn?.isOpen && !this._leaving && !this._uploads._isSending && !this._uploads.probes(this._queuedBytes)) {
+    while (conn?._isOpen && !this._leaving && !this._uploads._isSending && !this._uploads.probes(this._queuedBytes)) {
       this._sequencer._windowMax = Math.min(
         conn.link._wantsSmallFrames ? SLOW_WINDOW : 16,
         this._limits.producer_window,

@@ -158,9 +158,9 @@ export class RowReader {
     if (this._learning) await this._learning
     const earlier = this._openings // their tokens may lack a right that the user has now
     let failed: NodeConnection | undefined
-    if (IS_MINI && !this._conn?.isOpen) {
+    if (IS_MINI && !this._conn?._isOpen) {
       const shared = this._servers.pool.newest
-      if (shared?.isOpen && !shared.link._wantsSmallFrames)
+      if (shared?._isOpen && !shared.link._wantsSmallFrames)
         try {
           return await ask(shared, this._seenSeq(shared, feature))
         } catch (error) {
@@ -168,10 +168,10 @@ export class RowReader {
         }
     }
     for (const backoff = this._servers.backoff(true); wanted(); await backoff.wait()) {
-      if (!this._conn?.isOpen || this._conn === failed)
+      if (!this._conn?._isOpen || this._conn === failed)
         await (this._opening ??= this._connect().finally(() => (this._opening = null)))
       const conn = this._conn
-      if (!conn || conn === failed || !conn.isOpen || (IS_MINI && conn.isDraining)) continue
+      if (!conn || conn === failed || !conn._isOpen || (IS_MINI && conn.isDraining)) continue
       const hasNewToken = this._connNumber > earlier
       try {
         conn.unconfirmed++

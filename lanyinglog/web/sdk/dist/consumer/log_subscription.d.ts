@@ -15,7 +15,7 @@ export declare class LogSubscription {
     private readonly _onMove;
     /** Whether the start is fixed, so that later messages of other logs are newer than the subscription. */
     hasBegun: boolean;
-    isClosed: boolean;
+    _isClosed: boolean;
     private readonly _backoff;
     private _conn;
     private _request;

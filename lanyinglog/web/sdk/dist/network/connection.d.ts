@@ -56,7 +56,7 @@ export declare class NodeConnection {
     welcome: Fields;
     /** Resolves to the reason why the connection ended: empty if the client closed it deliberately. */
     readonly ended: Promise<string>;
-    isOpen: boolean;
+    _isOpen: boolean;
     /** Why it has ended, unless the client closed it deliberately. */
     _failure: NodeFailure | undefined;
     /** Whether it has failed while it was needed. */

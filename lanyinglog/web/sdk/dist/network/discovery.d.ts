@@ -52,7 +52,7 @@ export declare class Servers {
     readonly _closesIdle: boolean;
     /** The name of the log. */
     readonly log: string;
-    isClosed: boolean;
+    _isClosed: boolean;
     /** Set when the log has been removed. */
     removal: LanyingError | undefined;
     readonly tokens: Tokens;

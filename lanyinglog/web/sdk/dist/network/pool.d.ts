@@ -36,7 +36,7 @@ export declare class Pool {
     /** Gives a slot back. That of the subscription `request` is free only when the node has confirmed its end. */
     release(conn: NodeConnection, request?: number, slots?: number): void;
     /** Sends new users to another node than that of `conn`, if there is one. */
-    retire({ address, isOpen, _isSilent }: NodeConnection, error: unknown): void;
+    retire({ address, _isOpen, _isSilent }: NodeConnection, error: unknown): void;
     private _serve;
     private get _awaitsSpare();
     private _closesAt;

@@ -19,7 +19,7 @@ import type { NodeTable } from "./node_table.js";
 /** What a search needs of `Servers`, which explains the members. */
 export interface Dialer {
     readonly isWeb: boolean;
-    readonly isClosed: boolean;
+    readonly _isClosed: boolean;
     readonly removal: LanyingError | undefined;
     readonly link: Link;
     readonly tokens: {

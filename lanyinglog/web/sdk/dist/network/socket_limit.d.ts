@@ -1,5 +1,5 @@
 interface Connection {
-    readonly isOpen: boolean;
+    readonly _isOpen: boolean;
     readonly welcome?: object;
     /** Absent until the connection is in use. */
     isIdle?: () => boolean;

@@ -16,7 +16,7 @@ export declare const SILENCE_S: {
 interface Watched {
     readonly address: string;
     readonly link: Link;
-    readonly isOpen: boolean;
+    readonly _isOpen: boolean;
     readonly _heardAt: number;
     readonly _activeUntil: number;
     readonly _replyDueSince: number | null;
