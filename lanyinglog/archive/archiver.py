@@ -48,7 +48,9 @@ def run_archiver(
     *,
     once: bool,
 ) -> None:
-    """A signal ends it without an error, unless it runs ``once``: that succeeds only if it has caught up."""
+    """Archives the cluster until a signal comes or, with ``once``, until it has caught up. A signal ends it without an
+    error, unless it runs ``once``: that succeeds only if it has caught up.
+    """
 
     async def serve(stop: trio.Event) -> None:
         await race(Archiver(context, servers, tls, skip).run, stop.wait)
@@ -92,14 +94,16 @@ class Archiver:
             self._follow_routes(nursery, once=True)
 
     async def _makes_space(self) -> bool:
-        """Whether pruning deletes anything, in a store that may be full."""
+        """Prunes a store that may be full, and returns whether that deleted anything."""
         with suppress(ArchiveUnavailable):
             await self._context.call(self._context.store.folders, "")  # pruning itself has no timeout
             return await self._prune() > 0
         return False
 
     async def run(self) -> None:
-        """Runs until it is cancelled. It raises only if the store or the cluster refuses it at the start."""
+        """Archives all logs, prunes and reports, until it is cancelled. It raises only if the store or the cluster
+        refuses it at the start.
+        """
         context = self._context
         async with self._connect() as client:
             while True:  # once for each era
@@ -127,7 +131,7 @@ class Archiver:
             log.warning("archive_skips_unknown_log", log=name)
 
     async def _identify(self) -> tuple[str, list[str]]:
-        """The cluster's name and eras. Connecting also brings its newest routes."""
+        """Asks the leader for the cluster's name and eras. Connecting also brings its newest routes."""
         _, welcome = await self._main.confirm()
         if not welcome.lineage:
             raise Unavailable("the cluster has no era yet")
@@ -166,7 +170,9 @@ class Archiver:
         await self._context.retry(f"marker of {name}", partial(self._context.call, mark))
 
     def _led_at(self) -> int:
-        """This time stops when the cluster does, but not when the store is full."""
+        """The last time at which the log ``main`` was seen to have a leader, or 0. This time stops when the cluster
+        does, but not when the store is full.
+        """
         return next((one.led_at for one, _ in self._running.values() if one.name == MAIN), 0)
 
     def _complete(self) -> dict[str, int]:
@@ -190,7 +196,9 @@ class Archiver:
         return count
 
     async def _keep_reporting(self, client: Client) -> None:
-        """Reports at once when a log has become restorable, and otherwise seldom, because each report takes a seq."""
+        """Keeps writing the archiver's report to the cluster. It reports at once when a log has become restorable, and
+        otherwise seldom, because each report takes a seq.
+        """
         reported: dict[str, bool] = {}
         due_at = 0.0
         while True:

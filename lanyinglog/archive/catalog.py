@@ -37,7 +37,9 @@ _NUMBERS = re.compile(r"/([0-9]{20})-([0-9]{20})/?$")
 
 
 class Coverage(NamedTuple):
-    """The times from ``start`` to ``end`` can be restored, and the seqs after ``after_seq``. The entries end at index
+    """One period of a log that can be restored.
+
+    The times from ``start`` to ``end`` can be restored, and the seqs after ``after_seq``. The entries end at index
     ``last``. ``ahead`` is how far the last timestamp is ahead of its upload, or 0.
     """
 
@@ -59,8 +61,8 @@ class StoredRange(NamedTuple):
 
 
 class _Listing(NamedTuple):
-    """The objects from the index ``since`` on. ``ranges`` is a `tee`: each copy begins anew, and no page is fetched
-    twice, or before it is needed.
+    """A listing of a folder's confirmations and entries, from the index ``since`` on. ``ranges`` is a `tee`: each copy
+    begins anew, and no page is fetched twice, or before it is needed.
     """
 
     since: int
@@ -69,7 +71,7 @@ class _Listing(NamedTuple):
 
 
 def numbers_in(name: str) -> tuple[int, int] | None:
-    """Those of an `EntryRange`, a `Confirmation` or a `BaseName`."""
+    """The two numbers in the name of an `EntryRange`, a `Confirmation` or a `BaseName`. None for any other name."""
     found = _NUMBERS.search(name)
     return None if found is None else (int(found[1]), int(found[2]))
 
@@ -86,7 +88,8 @@ def is_skipped(store: ObjectStore, log_folder: str) -> bool:
 
 
 class Folder:
-    """One era of one log. What proves unreadable is left out from then on, and named in ``damage``.
+    """The archived bases and entries of one era of one log. What proves unreadable is left out from then on, and named
+    in ``damage``.
 
     After `ArchiveUnavailable` its listings may be incomplete, so the caller needs a new one.
     """
@@ -118,7 +121,7 @@ class Folder:
     # ------------------------------------------------------------------------------------------------------------ bases
     @cached_property
     def base_names(self) -> list[BaseName]:
-        """The oldest first, also those that are unfinished or damaged."""
+        """The names of all bases, the oldest first, including those that are unfinished or damaged."""
         return sorted(map(BaseName._make, filter(None, map(numbers_in, self.store.folders(f"{self.path}base/")))))
 
     def manifest(self, name: BaseName) -> Base | None:
@@ -147,11 +150,13 @@ class Folder:
         return None if name in self._left_out else base
 
     def newest_bases(self) -> Iterator[Base]:
-        """The complete ones, the newest first."""
+        """Yields the complete bases, the newest first."""
         return filter(None, map(self.complete_base, reversed(self.base_names)))
 
     def _is_cold(self, base: Base) -> bool:
-        """It reads the largest part, because a rule that moves old objects to cold storage may spare small ones."""
+        """Whether ``base`` can't be read, as in cold storage. If so, it is left out from now on. This reads the largest
+        part, because a rule that moves old objects to cold storage may spare small ones.
+        """
         sizes = self._parts[base.key]
         try:
             read_object(self.store, max(sizes, key=sizes.__getitem__))
@@ -165,7 +170,7 @@ class Folder:
 
     @property
     def bases(self) -> list[Base]:
-        """All that can be used, the oldest first."""
+        """All bases that can be used for a restore, the oldest first."""
         return [base for base in self._warm_bases if base.key not in self._left_out]
 
     # ---------------------------------------------------------------------------------------------------------- entries
@@ -174,7 +179,9 @@ class Folder:
         return map(Confirmation._make, filter(None, map(numbers_in, names)))
 
     def _listed(self, since: int | None = None) -> _Listing:
-        """A listing that reaches back to ``since`` at least. With None, any that there is."""
+        """Returns a listing that reaches back to the index ``since`` at least, and makes a new one if the cached one
+        does not. With None, any cached listing will do.
+        """
         if self._listing is None or (since is not None and since < self._listing.since):
             since = since or 0
             # First, or one from a running archiver would seem to lack its entries.
@@ -191,7 +198,7 @@ class Folder:
         return max([last, *(confirmation.commit for confirmation in confirmations[-1:])])
 
     def last_known(self) -> int:
-        """Like `last_uploaded`, with the names of finished bases."""
+        """The highest index that entries, confirmations or the newest finished base name, also damaged ones."""
         finished = (name for name in reversed(self.base_names) if self.manifest(name) or name in self._left_out)
         return max(self.last_uploaded(), next(finished, BaseName(0, 0)).commit)
 
@@ -215,11 +222,13 @@ class Folder:
                 return
 
     def reach(self, index: int) -> int:
-        """Where the entries after ``index`` end, or have their first gap."""
+        """The last index that the stored entries after ``index`` reach without a gap."""
         return max((entries.last for entries in self.ranges_after(index)), default=index)
 
     def entries_after(self, index: int, until: int = 0) -> Iterator[tuple[Entry, int]]:
-        """Each entry up to the first gap, and when it was uploaded. An overlapping copy replaces a damaged object."""
+        """Yields each entry after ``index`` up to the first gap, with the time of its upload. An overlapping copy
+        replaces a damaged object.
+        """
         while True:
             with closing(read_ahead(self.store, self.path, self.ranges_after(index, until))) as objects:
                 for entries, read in objects:

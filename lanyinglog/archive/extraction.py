@@ -31,8 +31,10 @@ RIGHTS_GO_BACK = (
 
 
 class Extraction:
-    """The logs in ``seqs`` are cut after those seqs. The others are cut at ``time``, or else at the time of the first
-    of those seqs, or else not at all. Raises `NotRestorable` and `ConfigError`.
+    """Rebuilds all logs of a cluster from an archive into ``directory``.
+
+    The logs in ``seqs`` are cut after those seqs. The others are cut at ``time``, or else at the time of the first of
+    those seqs, or else not at all. Raises `NotRestorable` and `ConfigError`.
     """
 
     def __init__(
@@ -89,7 +91,9 @@ class Extraction:
         return self._rebuild(folder, Cut(min(self._time, folder.end() or self._time)))
 
     def _rebuild_routed(self, route: LogRoute) -> Rebuilt | None:
-        """None if the log is left out, with a warning."""
+        """Rebuilds the log of ``route`` at the time of the cut. Returns None, and adds a warning, if the log is left
+        out.
+        """
         above, is_removed = log_folder(route.name, route.id), route.base_name in self._removed_later
         unidentified = (one for one in self._all if one.newest is None)
         folder = next((one for one in (*self._folders, *unidentified) if one.path.startswith(above)), None)
@@ -151,7 +155,9 @@ class Extraction:
                 )
 
     def _warn_of_different_ends(self, logs: Sequence[Rebuilt]) -> None:
-        """A cut at the earliest end would drop up to a minute of the others, even if that log was only idle."""
+        """Adds a warning if one log ends before messages of the others. They are not cut at the earliest end, because
+        that would drop up to a minute of them, even if that log was only idle.
+        """
         first = min(logs, key=lambda log: log.time)
         if longer := [log.folder.log for log in logs if min(log.last_timestamp, log.time) > first.time]:
             self.warnings.append(

@@ -12,7 +12,7 @@ from lanyinglog.format.routes import MAIN
 
 
 def archived_folders(store: ObjectStore) -> list[Folder]:
-    """Raises `NotRestorable` if there is none."""
+    """All folders of the archive that have objects. Raises `NotRestorable` if there is none."""
     if folders := [one for one in all_folders(store) if next(store.objects(one.path), None)]:  # some keep empty ones
         return folders
     error = NotRestorable(f"there is no archive in {store.address}")
@@ -31,8 +31,8 @@ def is_related(folder: Folder, other: Folder) -> bool:
 
 
 def choose_main(folders: Sequence[Folder], *, era: str | None, time: int | None, by_seq: bool) -> Folder:
-    """The history that has a log of ``era``, or else is nearest to ``time``, or else is the newest. A seq says nothing
-    about which is meant. Raises `ConfigError` if several fit.
+    """Chooses the folder of ``main`` to restore from: that of the history that has a log of ``era``, or else is nearest
+    to ``time``, or else is the newest. A seq says nothing about which is meant. Raises `ConfigError` if several fit.
     """
     mains = [folder for folder in folders if folder.log == MAIN]
     if era is not None:
@@ -57,8 +57,8 @@ def _nearest(mains: list[Folder], time: int) -> list[Folder]:
 
 
 def _newest(mains: list[Folder]) -> list[Folder]:
-    """The newest, and any that has gone on beside it. Also those of other clusters, however old: nodes that have lost
-    their disks come back as a new, empty one.
+    """Returns the newest of the histories ``mains``, and any that has gone on beside it. It also returns those of other
+    clusters, however old: nodes that have lost their disks come back as a new, empty one.
     """
     if not all(main.base_names and main.newest for main in mains):
         return mains

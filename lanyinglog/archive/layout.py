@@ -125,7 +125,7 @@ class Base:
 
 
 def log_folder(log: str, id: str | None) -> str:
-    """``main`` has no id."""
+    """The folder that has all eras of a log. ``main`` has no id."""
     return f"{log}/" if id is None else f"{log}-{id}/"
 
 
@@ -136,7 +136,7 @@ def write_object(store: ObjectStore, name: str, content: bytes = b"") -> None:
 
 
 def read_object(store: ObjectStore, name: str) -> tuple[bytes, int]:
-    """Its content, and the time of its upload. Raises `NotRestorable`."""
+    """Fetches and checks an object, and returns its content and the time of its upload. Raises `NotRestorable`."""
     return unpack_object(name, fetch_object(store, name))
 
 

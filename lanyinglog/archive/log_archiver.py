@@ -60,11 +60,13 @@ log = structlog.get_logger()
 
 
 class _StoreHangs(ArchiveUnavailable):
-    """A call has used up all patience, and still holds its thread."""
+    """A call to the store has timed out, and still holds its thread."""
 
 
 async def in_thread(call: Callable[..., T], *arguments: object) -> T:
-    """A store that hangs does not keep the process from stopping."""
+    """Runs ``call`` in a thread that is abandoned on cancellation, so that a store that hangs does not keep the process
+    from stopping.
+    """
     return await trio.to_thread.run_sync(call, *arguments, abandon_on_cancel=True)
 
 
@@ -88,7 +90,8 @@ class ArchiveContext:
     listings: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(LISTINGS_MAX))
 
     async def call(self, function: Callable[..., T], *arguments: object) -> T:
-        """A short use of the store. A mount that hangs has no timeout of its own.
+        """Runs a short, blocking use of the store in a thread, with a timeout. A mount that hangs has no timeout of its
+        own.
 
         With endless patience this waits for ever, because each further attempt would leave a thread and an object.
         """
@@ -131,7 +134,7 @@ class ArchiveContext:
 
 
 class LogArchiver:
-    """``eras`` are those of the log ``main`` of ``cluster``."""
+    """Uploads the entries and bases of one era of one log. ``eras`` are those of the log ``main`` of ``cluster``."""
 
     def __init__(
         self, context: ArchiveContext, source: LogSource, *, name: str, id: str | None, cluster: str, eras: list[str]
@@ -159,7 +162,9 @@ class LogArchiver:
         return f"{log_folder(self.name, self._id)}{self._era}/"
 
     async def run(self, *, once: bool = False) -> None:
-        """With ``once``, it returns when all that was committed before the call can be restored."""
+        """Archives the log in rounds until it is cancelled. With ``once``, it returns when all that was committed
+        before the call can be restored.
+        """
         try:
             async with trio.open_nursery() as nursery:
                 while True:
@@ -177,7 +182,9 @@ class LogArchiver:
                 await self._store_confirmation()
 
     async def _round(self, nursery: trio.Nursery) -> bool:
-        """Returns whether the log can now be restored as it was when the round began."""
+        """Uploads the newly committed entries, and starts a base if one is due. Returns whether the log can now be
+        restored as it was when the round began.
+        """
         asked_at = time.time_ns()
         try:
             head, welcome = await self._source.confirm()
@@ -213,7 +220,9 @@ class LogArchiver:
         return base is None or abs(time.time_ns() - base.made) >= period_ns
 
     async def _resume(self) -> None:
-        """Continues after the last confirmation, whichever archiver wrote that, and so may store a minute twice."""
+        """Sets the position to the last confirmation in the store, whichever archiver wrote that. So a minute of
+        entries may be stored twice.
+        """
 
         def last_confirmed() -> tuple[int, Base | None]:
             folder = Folder(self._context.store, self.folder)
@@ -233,7 +242,7 @@ class LogArchiver:
         return [(base, folder.reach(base.commit)) for base in reversed(list(islice(folder.newest_bases(), 2)))]
 
     async def _check_store(self) -> None:
-        """Notices objects that somebody has deleted."""
+        """Lists the store, and starts a round if objects are missing. So it notices objects that were deleted."""
 
         async def lacks_objects() -> bool:
             async with self._context.listings:
@@ -249,7 +258,9 @@ class LogArchiver:
             self._round_wanted.set()
 
     async def _find_position(self, head: EntriesEnd) -> None:
-        """Continues where the store's entries end, unless retention has passed that."""
+        """Sets the position to where the store's entries end. If retention has passed that, it notes the gap, and the
+        archive goes on with a new base.
+        """
         await self._store_confirmation()
         async with self._context.listings:
             found = await self._context.call(self._reaches)
@@ -266,7 +277,7 @@ class LogArchiver:
         self._base, self._unbroken_since, self._confirm_at = None, self._position, -math.inf
 
     async def _upload_through(self, commit: int) -> None:
-        """With 0, it uploads what one node has."""
+        """Uploads the entries from the position through the index ``commit``. With 0, it uploads what one node has."""
         note_at = trio.current_time() + PROGRESS_S
         while True:
             async with self._context.entry_uploads:
@@ -309,7 +320,9 @@ class LogArchiver:
         self._round_wanted.set()
 
     async def _persist(self, step: Callable[..., Awaitable[T]], *arguments: object) -> T:
-        """Repeats a step of a base, whose failure would waste all earlier ones."""
+        """Runs a step of a base's upload, and repeats it for a limited time while the store is unavailable. Its failure
+        would waste all earlier steps.
+        """
         give_up_at = math.inf
         has_warned = False
         backoff = Backoff(RETRY_S, PART_PAUSE_S_MAX)
@@ -387,7 +400,9 @@ class LogArchiver:
         return base
 
     def _confirm_parts(self, base: Base) -> bool:
-        """If the upload has stalled, pruning may have taken its parts for those of a killed archiver."""
+        """Returns whether all parts of ``base`` are in the store, and deletes the rest of it if not. If the upload has
+        stalled, pruning may have taken its parts for those of a killed archiver.
+        """
         store, folder = self._context.store, self.folder + base.name
         if len(names := [stored.name for stored in store.objects(folder)]) <= len(base.parts):
             store.delete(names[::-1])

@@ -19,7 +19,9 @@ def nearest_times(time: int | None, failed: Folder, main: Folder, wanted: Iterab
     periods = {folder: folder.coverage() for folder in {failed, *wanted}}
 
     def works(at: int) -> bool:
-        """Of the logs that have had one name, only one exists at a time."""
+        """Whether the archive covers the time ``at`` for each log that existed then. Of the logs that have had one
+        name, only one exists at a time.
+        """
         covered = {folder.log for folder, own in periods.items() if _covers(own, at)}
         return all(folder.log in covered for folder, own in periods.items() if _exists(folder, own, main, at))
 

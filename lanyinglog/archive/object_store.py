@@ -26,7 +26,7 @@ class ArchiveUnavailable(StoreError):
 
     @property
     def is_full(self) -> bool:
-        """Services have no common code for this."""
+        """Whether the message says that the store has no space. Services have no common code for this."""
         return re.search("(?i)quota|no space|storage ?full|insufficient", self.message) is not None
 
 
@@ -43,7 +43,9 @@ class ObjectInfo(NamedTuple):
 
 
 class ObjectStore(Protocol):
-    """Its methods raise `ArchiveUnavailable`. The name of a folder ends with a slash, except for the root's."""
+    """The interface of a store of named objects. Its methods raise `ArchiveUnavailable`. The name of a folder ends with
+    a slash, except for the root's.
+    """
 
     address: str
 
@@ -52,13 +54,13 @@ class ObjectStore(Protocol):
     def get(self, name: str) -> bytes | None: ...
 
     def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
-        """Those below ``folder`` whose names come after ``after``, in that order."""
+        """Yields the objects below ``folder`` whose names come after ``after``, in the order of their names."""
 
     def folders(self, folder: str) -> list[str]:
-        """Those directly in ``folder``."""
+        """The names of the folders directly in ``folder``."""
 
     def delete(self, names: Sequence[str]) -> None:
-        """Ignores those that are gone already."""
+        """Deletes the named objects, and ignores those that are gone already."""
 
 
 class DirectoryStore:

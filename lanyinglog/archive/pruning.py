@@ -23,8 +23,9 @@ _AFTER_NUMBERS = "0000001"
 
 
 def prune(store: ObjectStore, *, eras: Collection[str], live: Collection[str], cutoff: int, now: int) -> int:
-    """Returns the number of deleted objects. ``eras`` are those of the cluster's ``main``. ``live`` has the folder of
-    each archived log, or the folder above it while its present era is not archived yet.
+    """Deletes the cluster's objects that no restore to a time since ``cutoff`` needs, and returns their number.
+    ``eras`` are those of the cluster's ``main``. ``live`` has the folder of each archived log, or the folder above it
+    while its present era is not archived yet.
 
     A folder in which the store fails does not keep the others from being pruned. The first error is raised in the end.
     """
@@ -45,7 +46,9 @@ def prune(store: ObjectStore, *, eras: Collection[str], live: Collection[str], c
 
 
 def _is_own(folder: Folder, eras: Collection[str], live: Collection[str]) -> bool:
-    """If no manifest can be read, only the folder's name can tell. One without any manifest is of no use to anybody."""
+    """Whether ``folder`` belongs to the cluster with these ``eras``, and so may be pruned. If no manifest can be read,
+    only the folder's name can tell. One without any manifest is of no use to anybody.
+    """
     if folder.newest is not None:
         return not set(folder.newest.eras).isdisjoint(eras)
     if not folder.damage or folder.era in eras:
@@ -64,8 +67,8 @@ def _everything(folder: Folder) -> Iterator[str]:
 
 
 def _is_complete(folder: Folder, name: BaseName) -> bool:
-    """A base in cold storage counts too, because it can be brought back. Its manifest can't say which parts it needs,
-    but an interrupted deletion has taken the first.
+    """Whether the base ``name`` has all its parts. A base in cold storage counts too, because it can be brought back.
+    Its manifest can't say which parts it needs, but an interrupted deletion has taken the first.
     """
     if folder.complete_base(name):
         return True
@@ -74,7 +77,9 @@ def _is_complete(folder: Folder, name: BaseName) -> bool:
 
 
 def _obsolete(folder: Folder, cutoff: int, abandoned_s: float) -> Iterator[str]:
-    """What precedes the newest complete base that is older than ``cutoff``, and unfinished uploads."""
+    """Yields the names of the objects to delete: what precedes the newest complete base that is older than ``cutoff``,
+    and unfinished uploads.
+    """
     store, path = folder.store, folder.path
     older = sorted((name for name in folder.base_names if name.made < cutoff), key=lambda name: -name.made)
     oldest = next((name for name in older if _is_complete(folder, name)), BaseName(0, 0))

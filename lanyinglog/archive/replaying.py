@@ -26,12 +26,14 @@ Progress = Callable[[str], None]
 
 
 class ClockAhead(NotRestorable):
-    """No time says where to cut."""
+    """A log's timestamps have run ahead of the archiver's clock, so no time says where to cut it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """Before the first entry that is later than ``time``, or after the one with ``seq``. With neither, at the end."""
+    """Where a rebuilt log ends: before the first entry that is later than ``time``, or after the one with ``seq``. With
+    neither, it ends where the archive does.
+    """
 
     time: int | None = None
     seq: int | None = None
@@ -78,7 +80,11 @@ def _opened(directory: Path) -> closing[LmdbStore]:
 
 
 def _rebuild_from_start(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Rebuilt | None:
-    """A new log gets its first base some seconds after its creation. That base still has the entries in between."""
+    """Rebuilds a log from its entry 1, for a cut before its first base. Returns None if that base can't supply the
+    first entries.
+
+    A new log gets its first base some seconds after its creation. That base still has the entries in between.
+    """
     with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
         for base in folder.bases[:1]:
             if not _download(folder, base, source := Path(scratch, "base"), progress):
@@ -93,7 +99,7 @@ def _rebuild_from_start(folder: Folder, cut: Cut, directory: Path, progress: Pro
 
 
 def _download(folder: Folder, base: Base, directory: Path, progress: Progress) -> bool:
-    """Returns whether the base is intact."""
+    """Downloads ``base`` into the new ``directory``, and returns whether it is intact."""
     directory.mkdir(mode=0o700)
     try:
         with backup.files_in(directory) as write:
@@ -143,7 +149,9 @@ def _advance(
 
 
 def _check_clock(folder: Folder, cut: Cut, machine: StateMachine, complete: int, ahead: int) -> None:
-    """An entry whose timestamp is ``ahead`` may really have come at any time after ``complete``."""
+    """Raises `ClockAhead` if the cut is after the time ``complete``, and the next entry's timestamp is too far
+    ``ahead`` of its upload. Such an entry may really have come at any time after ``complete``.
+    """
     if ahead > AHEAD_NS and (cut.time or 0) > complete:
         error = ClockAhead(
             f"after seq {machine.last_seq}, the timestamps of the log {folder.log} are {ahead / 1e9:,.0f} s ahead of"
@@ -154,7 +162,9 @@ def _check_clock(folder: Folder, cut: Cut, machine: StateMachine, complete: int,
 
 
 class _Copy:
-    """A base that grows as its node's log did. It also trims as that did, and so needs no more disk."""
+    """A downloaded base to which entries are appended and applied, as its node did. It also trims as that did, and so
+    needs no more disk.
+    """
 
     def __init__(self, store: LmdbStore, commit: int) -> None:
         self._store, self.machine = store, StateMachine()

@@ -36,7 +36,9 @@ log = structlog.get_logger()
 
 
 def check_credentials(environment: Mapping[str, str]) -> None:
-    """Without any, the library would ask for those of a cloud's machine, and its error would not name the cause."""
+    """Raises `ConfigError` if ``environment`` has no credentials for S3, or malformed ones. Without any, the library
+    would ask for those of a cloud's machine, and its error would not name the cause.
+    """
     if not any(all(map(environment.get, names)) for names in _CREDENTIALS):
         raise ConfigError(f"there are no credentials for S3: set {' and '.join(_KEYS)}, or see docs/archive.md")
     for name in _SECRETS:
@@ -114,8 +116,11 @@ class BucketStore:
             raise ArchiveUnavailable(f"{self._where}: {why:.500}") from None
 
     def put(self, name: str, content: bytes) -> None:
-        """The library takes all of an upload for silence, so a timeout may mean a lost reply or a slow link. The first
-        attempt gets the time that the link has lately needed, and each further one twice as much."""
+        """Uploads an object, and tries again with a longer timeout if an attempt times out.
+
+        The library takes all of an upload for silence, so a timeout may mean a lost reply or a slow link. The first
+        attempt gets the time that the link has lately needed, and each further one twice as much.
+        """
         patience_max = 1 << (len(content) // UPLOAD_BYTES_MIN).bit_length()
         expected_s = len(content) * self._upload_s_per_byte
         patience = min(1 << int(2 * expected_s / SILENCE_S_MAX).bit_length(), patience_max)
@@ -133,7 +138,9 @@ class BucketStore:
             self._upload_s_per_byte = (time.monotonic() - began) / len(content)
 
     def _upload(self, name: str, content: bytes, patience: int) -> None:
-        """A bucket with Object Lock demands a checksum, and some services refuse one. So it is sent only on demand."""
+        """Uploads an object, and repeats that with a checksum if the bucket demands one. A bucket with Object Lock
+        does, and some services refuse one. So it is sent only on demand.
+        """
         has_checksum = self._needs_checksum
         try:
             with self._explained():
@@ -145,7 +152,9 @@ class BucketStore:
             self._upload(name, content, patience)
 
     def get(self, name: str) -> bytes | None:
-        """After a failure, the same thread's next call goes on from the last byte."""
+        """Downloads an object, or returns None if it does not exist. After a failure, the same thread's next call goes
+        on from the last byte.
+        """
         last = vars(self._of_thread).pop("download", None)
         if last is not None and last.name == name:
             download = last

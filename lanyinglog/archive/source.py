@@ -58,13 +58,15 @@ class LogSource:
                 await conn.aclose()
 
     async def confirm(self) -> tuple[EntriesEnd, Welcome]:
-        """Where the log ends, from a leader that a majority still follows."""
+        """Asks a leader that a majority still follows where the log ends. Returns that, and the leader's welcome."""
         async with self._connected("no leader", self._servers.open_leader) as conn:
             self._failed.note(conn.address)  # so that entries are read from a follower
             return (await _entries(conn, ReadEntries(confirm=True, log=self._servers.log)))[0], conn.welcome
 
     async def read(self, *, era: str, after: int, commit: int, bytes_max: int) -> tuple[EntriesEnd, bytes]:
-        """Entries after ``after`` from any node. There is at least one if ``commit`` is beyond it."""
+        """Reads packed entries after the index ``after`` from any node. There is at least one if ``commit`` is beyond
+        it.
+        """
         async with self._connected("no node", self._open_source) as conn:
             self._unfit.add(conn.address)
             end, packed = await _entries(conn, ReadEntries(after, bytes_max, commit, log=self._servers.log))
