@@ -86,9 +86,10 @@ FinishTrim = Callable[[LmdbStore, int], None]
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The content of a backup. ``node`` is the node it was taken from. A restore keeps the entries from ``first`` to
-    ``commit``. ``left_out`` counts those after them, which are not known to be committed. Timestamps are in ns since
-    the epoch."""
+    """The description of a backup, as in ``backup.json``. ``node`` is the node it was taken from. A restore keeps the
+    entries from ``first`` to ``commit``. ``left_out`` counts those after them, which are not known to be committed.
+    Timestamps are in ns since the epoch.
+    """
 
     log: str
     node: str
@@ -365,7 +366,9 @@ def made_whole(target: Path) -> Iterator[Path]:
 
 
 def move_into(target: Path, aside: Path) -> None:
-    """Moves in reverse name order, so the completion markers ``backup.json`` and ``cluster.json`` come last."""
+    """Moves the content of ``aside`` into ``target``, and removes ``aside``. It goes in reverse name order, so the
+    completion markers ``backup.json`` and ``cluster.json`` come last.
+    """
     for each in sorted(aside.iterdir(), reverse=True):
         each.rename(target / each.name)
     aside.rmdir()

@@ -15,7 +15,9 @@ _DIRECT = getattr(os, "O_DIRECT", 0)
 
 
 class BlockFile:
-    """The file behind ``descriptor``, which this closes. Each write has whole blocks, and ``bytes_max`` at most."""
+    """Writes to the file behind ``descriptor`` with direct I/O where possible, and closes it in the end. Each write has
+    whole blocks, and ``bytes_max`` at most.
+    """
 
     def __init__(self, descriptor: int, bytes_max: int) -> None:
         self.descriptor = descriptor

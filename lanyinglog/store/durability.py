@@ -21,7 +21,7 @@ def sync_file(descriptor: int) -> None:
 
 
 def sync_data(descriptor: int) -> None:
-    """Like `sync_file`, but may skip metadata that reading the content does not need."""
+    """Makes the file's content durable. Unlike `sync_file`, it may skip metadata that reading does not need."""
     if not flush_drive(descriptor):
         getattr(os, "fdatasync", os.fsync)(descriptor)
 

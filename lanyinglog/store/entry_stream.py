@@ -21,7 +21,9 @@ def pack_entries(entries: Iterable[Entry]) -> bytes:
 
 
 def unpack_entries(packed: bytes, first: int) -> Iterator[Entry]:
-    """The entries, which must begin at index ``first``. Raises `ValueError` at one that is damaged."""
+    """Yields the entries in ``packed``, which must begin at index ``first``. Raises `ValueError` at one that is
+    damaged.
+    """
     at, expected = 0, first
     while at < len(packed):
         if at + _HEAD.size > len(packed):

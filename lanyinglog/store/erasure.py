@@ -62,7 +62,8 @@ ErasureSteps = Generator[ErasureNeed, None, None]
 
 
 class Eraser:
-    """Erases in ``env``, whose data file is the descriptor ``data``, in the directory with the descriptor ``folder``.
+    """Overwrites the remains of deleted values in ``env``, whose data file is the descriptor ``data``, in the directory
+    with the descriptor ``folder``.
 
     ``alone()`` holds back transactions. ``overwrite(pages)`` writes them by their numbers, and syncs the file.
     """
@@ -82,8 +83,10 @@ class Eraser:
         self._memory = _Memory()
 
     def note_transaction(self, pages: int, *, is_plain: bool) -> None:
-        """Call it before each transaction, with the most ``pages`` that it can write. It ``is_plain`` if it changes
-        entries only by appending and trimming."""
+        """Records the most ``pages`` that a transaction can write, so that the next pass clears as many buffers. Call
+        it before each transaction. One ``is_plain`` if it changes entries only by appending and trimming. After any
+        other, the next pass looks at every page.
+        """
         self._buffers = max(self._buffers, pages)
         if not is_plain:
             self.forget()
@@ -93,8 +96,9 @@ class Eraser:
         self._memory = _Memory()
 
     def steps(self, applied: int) -> ErasureSteps:
-        """One pass, in a log whose checkpoint is at ``applied`` or later. Each step blocks, and may run in another
-        thread. Raises `StoreError`, `OSError`, `lmdb.Error`, and what ``overwrite`` does.
+        """Runs one pass of erasure step by step, in a log whose checkpoint is at ``applied`` or later. Each step
+        blocks, and may run in another thread. Raises `StoreError`, `OSError`, `lmdb.Error`, and what ``overwrite``
+        does.
         """
         memory = self._memory
         self._clear_buffers()
@@ -108,7 +112,7 @@ class Eraser:
 
     @contextmanager
     def _pinned(self) -> Iterator[PageFile]:
-        """The newest pages. None of them is reused during the block."""
+        """Yields the data file as of its newest transaction. None of its pages is reused during the block."""
         with self._env.begin():
             with self._alone():
                 file = PageFile(self._data)
@@ -133,8 +137,8 @@ class Eraser:
 
     # ---------------------------------------------------------------------------------------------------------- gaps
     def _clear_gaps(self, tree: bytes | None, start: bytes) -> ErasureSteps:
-        """Clears the database ``tree`` from the key ``start`` on, and its first pages. None is the free list, and the
-        empty name the tree of databases. Both are small, and take one step each.
+        """Zeroes the gaps in the pages of the database ``tree`` from the key ``start`` on, and in its first pages. None
+        is the free list, and the empty name the tree of databases. Both are small, and take one step each.
         """
         edge: int | None = _TRIMMED_CHILDREN
         while edge is not None:
@@ -175,7 +179,9 @@ class Eraser:
             os.close(copies)
 
     def _clear_copies(self) -> None:
-        """The copied values will be deleted one day. The file keeps its space, which a full disk would not return."""
+        """Zeroes the file ``erasure``, because the values in its copies of pages will be deleted one day. The file
+        keeps its space, which a full disk would not return.
+        """
         with self._copies() as copies:
             content = os.pread(copies, os.fstat(copies).st_size, 0)
             if used := len(content.rstrip(b"\0")):
@@ -248,7 +254,9 @@ class Eraser:
             is_due[number] = False
 
     def reusable_before(self) -> int:
-        """LMDB reuses the pages that transactions before this one have freed (``mdb_find_oldest``)."""
+        """The oldest transaction that a reader still uses, or else the newest one. LMDB reuses the pages that
+        transactions before it have freed (``mdb_find_oldest``).
+        """
         last: int = self._env.info()["last_txnid"]  # first, because a reader that begins later sees at least this one
         readers = (line.split()[-1] for line in self._env.readers().splitlines())
         return min([last, *(int(one) for one in readers if one.isdigit())])
@@ -291,7 +299,7 @@ def _aborted(env: lmdb.Environment) -> Iterator[lmdb.Transaction[bytes]]:
 
 
 def _in_steps(file: PageFile) -> Iterator[tuple[int, memoryview | None]]:
-    """The free list, and None instead of pages wherever a step should end."""
+    """Yields each transaction of the free list with its pages, and with None for pages where a step should end."""
     numbers = 0
     for transaction, pages in file.free_list():
         yield transaction, pages

@@ -46,14 +46,17 @@ def why_unprotected(directory: str) -> str | None:
 
 
 def is_pid_taken(error: lmdb.Error) -> bool:
-    """Whether LMDB found the byte of ``lock.mdb`` locked that stands for this pid (``mdb_reader_pid``)."""
+    """Whether ``error`` says that another process has this pid in LMDB's reader table. LMDB then finds the byte of
+    ``lock.mdb`` locked that stands for this pid (``mdb_reader_pid``).
+    """
     return bool(error.code == errno.EAGAIN)
 
 
 @contextmanager
 def reading(directory: str, *, lock: bool) -> Iterator[tuple[lmdb.Environment, lmdb.Transaction[Any]]]:
-    """The environment in ``directory``, and a read transaction. Without ``lock`` a running node knows nothing of it,
-    and may overwrite its pages. Raises `lmdb.Error`."""
+    """Opens the environment in ``directory`` read-only, and yields it with a read transaction. Without ``lock`` a
+    running node knows nothing of it, and may overwrite its pages. Raises `lmdb.Error`.
+    """
     data, table = (os.path.join(directory, name) for name in (layout.DATA_FILE, layout.LOCK_FILE))
     for opens in range(1, _OPENS_MAX + 1):
         with ExitStack() as stack:
@@ -117,7 +120,7 @@ def _renew(child: subprocess.Popen[bytes], directory: str, idle_s_max: float) ->
 
 
 def _hold(directory: str, idle_s_max: float) -> int:
-    """The child: holds a read transaction, and echoes its input until that ends or pauses."""
+    """Runs the child process of `pinned`: holds a read transaction, and echoes its input until that ends or pauses."""
     try:
         with reading(directory, lock=True) as (env, _):
             env.reader_check()  # readers that were killed still pin pages

@@ -32,8 +32,11 @@ _HEAD_PAUSE_S = 0.01
 
 
 def parts(wal: bytes | None, data: int, env: lmdb.Environment, check: Callable[[], None]) -> Iterator[Part]:
-    """Step 3, and all parts of the copy. ``wal`` is from step 1, and ``data`` a descriptor of the data file of ``env``.
-    ``check`` is called after each read, and raises if the pages may have been overwritten. Raises `OSError`."""
+    """Reads the meta pages (step 3), and yields all parts of the copy: the WAL, and then the data file.
+
+    ``wal`` is from step 1, and ``data`` a descriptor of the data file of ``env``. ``check`` is called after each read,
+    and raises if the pages may have been overwritten. Raises `OSError`.
+    """
     page_bytes: int = env.stat()["psize"]
     head = _meta_pages(data, page_bytes)
     # Measured after the meta pages were read, so it covers their trees. LMDB may not have written the last pages.

@@ -23,7 +23,7 @@ class IndexFile(Protocol):
 
 
 class IndexFiles(Protocol):
-    """A directory. `append` and `open` may raise `OSError`."""
+    """The interface of a directory of index files. `append` and `open` may raise `OSError`."""
 
     def names(self) -> list[str]: ...
 
@@ -37,7 +37,7 @@ class IndexFiles(Protocol):
 
 
 class _OpenFile:
-    """Closed when its last reader lets go of it, so that nobody has to wait for readers."""
+    """An `IndexFile` on disk. It is closed when its last reader drops it, so that nobody has to wait for readers."""
 
     def __init__(self, path: str) -> None:
         self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)

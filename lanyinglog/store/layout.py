@@ -131,7 +131,9 @@ def index_key(index: int) -> bytes:
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """Header and command. ``entry.crc`` is stored as received, so that corruption in transit is detected."""
+    """The stored form of an entry: a header and the command. ``entry.crc`` is stored as received, so that corruption in
+    transit is detected.
+    """
     assert len(entry.command) <= ENTRY_BYTES_MAX, f"entry {entry.index} has {len(entry.command)} bytes"
     head = _ENTRY.pack(entry.term, len(entry.command), entry.crc)
     crc = google_crc32c.value(_INDEX.pack(entry.index) + head)
@@ -203,12 +205,12 @@ def posting_key(topic_id: int, block: int) -> bytes:
 
 
 def encode_posting(key: bytes) -> bytes:
-    """A posting's value is only a checksum, because the key has everything."""
+    """The value to store under a posting's ``key``. It is only a checksum, because the key has everything."""
     return seal(key, b"")
 
 
 def decode_posting(key: bytes, value: bytes) -> tuple[int, int]:
-    """``(topic id, block)``; `Damaged`."""
+    """The ``(topic id, block)`` of a stored posting. Raises `Damaged`."""
     if len(key) != _POSTING.size or unseal(key, value):
         raise Damaged("is not a posting")
     topic_id, block = _POSTING.unpack(key)
@@ -230,7 +232,7 @@ def encode_identity(identity: Identity) -> bytes:
 
 
 def decode_identity(value: bytes) -> Identity:
-    """`Damaged` unless it is what `encode_identity` wrote."""
+    """Decodes a stored identity. Raises `Damaged` unless it is what `encode_identity` wrote."""
     try:
         fields = codec.unpack_map(unseal(IDENTITY_KEY, value))
         return Identity(**fields)
@@ -261,10 +263,13 @@ def decode_format(value: bytes) -> int:
 
 
 def encode_state(state: LogState) -> bytes:
-    """In this order: first, last, term, commit, applied, next_seq, record_timestamp, last_timestamp, rows, postings,
+    """Encodes a log's state, with a checksum.
+
+    In this order: first, last, term, commit, applied, next_seq, record_timestamp, last_timestamp, rows, postings,
     base_seq, base_timestamp, base_rows. Then of an arriving snapshot: first, last_seq, last_timestamp, rows, and how
     many rows are here. Then transaction, flags (1 joined, 2 a snapshot is arriving, 4 it is being installed), and
-    vote."""
+    vote.
+    """
     hard, head = state.hard, state.staging or _NO_HEAD
     vote = b"" if hard.vote is None else hard.vote.encode()
     assert len(vote) < _NO_VOTE, f"a vote of {len(vote)} bytes"
@@ -281,7 +286,7 @@ def encode_state(state: LogState) -> bytes:
 
 
 def decode_state(value: bytes) -> LogState:
-    """`Damaged` unless it is what `encode_state` wrote."""
+    """Decodes a log's stored state. Raises `Damaged` unless it is what `encode_state` wrote."""
     body = unseal(STATE_KEY, value)
     try:
         first, last, term, commit, applied, *rest, flags, length = _STATE.unpack_from(body)

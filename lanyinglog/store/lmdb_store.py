@@ -120,8 +120,10 @@ class LmdbStore(StoredLog):
         self._widen_map()
 
     def _widen_map(self) -> None:
-        """Lets a log that is opened close to its limit exceed it in order to free itself. The log may have no reserve:
-        an earlier release kept a smaller one, a follower uses it up, or the limit was lowered."""
+        """Enlarges LMDB's map if the log is opened close to its limit, so that it can exceed that in order to free
+        itself. The log may have no reserve: an earlier release kept a smaller one, a follower uses it up, or the limit
+        was lowered.
+        """
         needed = self._end(0) + 4 * (RESERVE_BYTES + self._usage.copy + self._usage.base_lacks)
         is_close = self._reserve.limit < min(needed, 2 * self._end(0) + RESERVE_BYTES)
         if is_close and self._stored.last:
@@ -142,7 +144,9 @@ class LmdbStore(StoredLog):
         map_bytes: int = MAP_BYTES,
         create: bool = True,
     ) -> LmdbStore:
-        """The store in ``directory``, new if there is none and ``create``; `StoreError` says why it can't be used."""
+        """Opens the store in ``directory``, or creates one if there is none and ``create`` is set. `StoreError` says
+        why it can't be used.
+        """
         path = os.path.abspath(os.fspath(directory))
         data = os.path.join(path, layout.DATA_FILE)
         identity = Identity(log, node, cluster)
@@ -275,8 +279,9 @@ class LmdbStore(StoredLog):
         super().fold()
 
     def erase(self) -> erasure.ErasureSteps:
-        """One pass over the data file and the WAL, after which they have nothing that was deleted before it began
-        (`erasure`). Its steps may run beside reads and writes, but only one pass at a time. Close it before the store.
+        """Overwrites the remains of deleted values in the data file and the WAL, in one pass of many steps (`erasure`).
+        After it, they have nothing that was deleted before it began. Its steps may run beside reads and writes, but
+        only one pass at a time. Close it before the store.
 
         `StoreError` or `StorageFull` ends the pass, and the store stays usable. `OSError` is fatal, as for `write`.
         """
@@ -328,7 +333,9 @@ class LmdbStore(StoredLog):
         return self._end(0)
 
     def bytes_occupied(self) -> int:
-        """The pages in use and the reserve. Publishes are refused when this reaches the limit, and a trim lowers it."""
+        """The bytes of the pages in use and of the reserve. Publishes are refused when this reaches the limit, and a
+        trim lowers it.
+        """
         return self._end(PAGES_PER_TRANSACTION) + self._usage.shortfall + self._usage.kept
 
     def _transact(self, change: Callable[[Tables], LogState], writes: Writes | None) -> None:
@@ -369,7 +376,9 @@ class LmdbStore(StoredLog):
             self._writing.release()
 
     def _flush_meta_page(self) -> None:
-        """LMDB writes the page that commits a transaction with ``O_DSYNC``, which is not durable on macOS."""
+        """Flushes the drive's cache after a commit, on systems that need it. LMDB writes the page that commits a
+        transaction with ``O_DSYNC``, which is not durable on macOS.
+        """
         try:
             flush_drive(self._data)
         except OSError as error:
@@ -389,7 +398,7 @@ class LmdbStore(StoredLog):
         return int(self._env.info()["last_pgno"] + 1 + pages) * self._page_bytes
 
     def _tree_pages(self, table: bytes) -> int:
-        """The branches and leaves of a table."""
+        """The number of branch and leaf pages of a table."""
         with self._reading() as tables:
             tree = tables.txn.stat(self._databases[table])
         return int(tree["branch_pages"] + tree["leaf_pages"])
@@ -417,8 +426,10 @@ class LmdbStore(StoredLog):
             raise StorageFull(f"the disk of {self.directory} is full: {error}") from error
 
     def _renew_reserve(self) -> bool:
-        """Whether the reserve is there after a transaction. That may have taken a few pages of it, above all while a
-        backup keeps freed pages from being reused. The disk is full only if it refuses to replace them."""
+        """Refills the reserve after a transaction, updates `room`, and returns whether the reserve is complete. The
+        transaction may have taken a few pages of it, above all while a backup keeps freed pages from being reused. The
+        disk is full only if it refuses to replace them.
+        """
         end, self._usage = self._end(PAGES_PER_TRANSACTION), self._measure()
         with suppress(StorageFull):
             self._set_aside(PAGES_PER_TRANSACTION)
@@ -485,7 +496,7 @@ class LmdbStore(StoredLog):
 
 
 def open_lmdb(path: str, map_bytes: int, *, lock: bool) -> lmdb.Environment:
-    """The environment in ``path``, for writing. Raises `lmdb.Error`."""
+    """Opens the LMDB environment in ``path`` for writing. Raises `lmdb.Error`."""
     databases = len(layout.DATABASES)
     return lmdb.open(
         os.fsencode(path),  # py-lmdb refuses a name that is not UTF-8, unless it gets bytes
@@ -525,7 +536,9 @@ def _recover(path: str) -> None:
 
 
 def _open_environment(path: str, map_bytes: int) -> lmdb.Environment:
-    """Reserves ``map_bytes`` of address space, or a half, a quarter ... if the process may not have that much."""
+    """Opens the environment in ``path`` with ``map_bytes`` of address space, or a half, a quarter ... if the process
+    may not have that much.
+    """
     while True:
         try:
             return open_lmdb(path, map_bytes, lock=True)

@@ -52,7 +52,7 @@ class Tables:
                 yield from cursor
 
     def values(self, table: bytes, *, behind: bytes) -> Iterator[bytes]:
-        """Like `items`, without the keys."""
+        """The values of all keys that are larger than ``behind``, in the order of the keys."""
         cursor = self.txn.cursor(db=self._databases[table])
         if not cursor.set_range(behind + b"\0"):
             return iter(())
@@ -157,7 +157,9 @@ def _put_trim(tables: Tables, trim: Trim, state: LogState, after: LogState) -> L
 
 
 def _put_state(tables: Tables, table: bytes, rows: Mapping[bytes, bytes | None], count: int) -> int:
-    """Like `_put_rows`, and updates the sizes of the users' tables that ``rows`` change (`table_rows`)."""
+    """Applies the state machine's ``rows`` to ``table``, updates the sizes of the users' tables that they change
+    (`table_rows`), and returns the new number of rows.
+    """
     changed: dict[str, dict[bytes, bytes | None]] = {}
     for stored_key, row in rows.items():
         if stored_key >= table_rows.ROWS_FROM:

@@ -53,8 +53,9 @@ def check_pages(path: str) -> None:
 
 
 def check_live_pages(path: str) -> None:
-    """`check_pages` for a file that a node may be writing. Transactions overwrite the pages during the check, so a
-    problem counts only if none committed meanwhile. A node that writes has passed the check at startup.
+    """Raises `StoreError` if the meta pages disagree, in a file that a node may be writing. Transactions overwrite the
+    pages during the check, so a problem counts only if none committed meanwhile. A node that writes has passed the
+    check at startup.
     """
     before = meta_fingerprint(path)
     try:
@@ -84,7 +85,9 @@ def find_problem(path: str) -> str | None:
 
 
 def find_disagreement(descriptor: int, page_bytes: int, head: bytes) -> str | None:
-    """`find_problem` for ``head``, the two meta pages as they were read from the file ``descriptor``."""
+    """A sentence on what is wrong with ``head``, the two meta pages as they were read from the file ``descriptor``, or
+    None.
+    """
     if not KNOWN_LAYOUT:
         return None
     if len(head) < page_bytes + META.size:

@@ -66,7 +66,9 @@ class _TreePage(NamedTuple):
 
 
 class PageFile:
-    """The newest transaction in the data file ``descriptor``, as of now. Methods raise `OSError` and `StoreError`."""
+    """Reads the pages of the transaction that is now the newest in the data file ``descriptor``. Methods raise
+    `OSError` and `StoreError`.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -112,7 +114,9 @@ class PageFile:
             yield from self._walk(tree.child(at), start, edge if at < edge else 0, depth - 1)
 
     def _overflow_ends(self, leaf: _TreePage) -> Iterator[UsedPage]:
-        """The values of one overflow page. LMDB clears the last of several before it fills them."""
+        """Yields the overflow page of each value in ``leaf`` that takes exactly one. Longer values need no erasure,
+        because LMDB clears the last of several pages before it fills them.
+        """
         content = leaf.page.content
         for offset in leaf.offsets:
             size, flags, key_bytes = NODE.unpack_from(content, offset)

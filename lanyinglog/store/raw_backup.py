@@ -20,7 +20,9 @@ from lanyinglog.store.layout import DATA_FILE, OWNER_FILE, WAL_FILE
 
 @dataclass(frozen=True, slots=True)
 class RawManifest:
-    """Its fields mean what those of `backup.Manifest` mean, so a finished backup can be read as a raw one."""
+    """The description of a raw backup. Its fields mean what those of `backup.Manifest` mean, so a finished backup can
+    be read as a raw one.
+    """
 
     log: str
     node: str
@@ -64,7 +66,9 @@ def read_manifest(directory: Path) -> RawManifest:
 
 
 def copy(directory: Path, manifest: RawManifest, write: Write) -> int:
-    """Repeats the node's stream, for `backup.take_from`."""
+    """Passes the files of a raw backup to ``write``, as the node streamed them, checks their SHA-256, and returns the
+    commit index. It serves `backup.take_from`.
+    """
     for name, expected in ((WAL_FILE, manifest.wal_sha256), (DATA_FILE, manifest.sha256)):
         if expected is None:
             continue

@@ -65,12 +65,14 @@ class Usage(NamedTuple):
 
     @property
     def kept(self) -> int:
-        """Part 1 of the reserve, without its headroom."""
+        """The bytes that are kept for entries in flight, elections and settings: part 1 of the reserve, without its
+        headroom.
+        """
         return RESERVE_BYTES - min(HEADROOM_BYTES, self.state // 2)
 
     @property
     def shortfall(self) -> int:
-        """What the free pages lack for both parts. It is negative if they have more."""
+        """The bytes that the free pages lack for ``copy`` and ``base_lacks``. It is negative if they have more."""
         return self.copy + self.base_lacks - self.free
 
 

@@ -31,7 +31,9 @@ def step_pages(page_bytes: int) -> int:
 
 
 def take_step(tables: Tables, state: LogState, *, keys_max: int) -> LogState:
-    """Does the next step, with at most ``keys_max`` keys. After the last one, the state is no longer ``installing``."""
+    """Does the next step of a snapshot's installation, with at most ``keys_max`` keys, and returns the log's state.
+    After the last step, the state is no longer ``installing``.
+    """
     assert state.installing and state.staging is not None
     left = tables.count(layout.STAGED)
     if left == state.staging.rows:

@@ -32,12 +32,15 @@ from lanyinglog.store.types import (
 
 
 class LogState(NamedTuple):
-    """``first`` and ``last`` are indexes, and ``(1, 0)`` when the log is empty. ``record_timestamp`` is that of the
+    """The metadata of a stored log, which every transaction writes.
+
+    ``first`` and ``last`` are indexes, and ``(1, 0)`` when the log is empty. ``record_timestamp`` is that of the
     newest record, ``last_timestamp`` that of the newest message (ns). ``rows`` and ``postings`` count what is stored.
 
     ``base_*`` are the numbers of the base (see `Trim`). ``staging`` is an arriving snapshot, of which ``staged_rows``
     are here. While it replaces the log, ``installing`` is true, and all numbers but ``hard`` and ``joined`` mean
-    nothing. ``transaction`` is the LMDB transaction that wrote this state, or 0."""
+    nothing. ``transaction`` is the LMDB transaction that wrote this state, or 0.
+    """
 
     first: int = 1
     last: int = 0

@@ -58,7 +58,7 @@ class StoredLog(ABC):
 
     @abstractmethod
     def _reading(self, *, views: bool = False) -> AbstractContextManager[Tables]:
-        """The tables as they are now; with ``views``, large values need not be copied."""
+        """Opens a read transaction on the tables as they are now. With ``views``, large values need not be copied."""
 
     @abstractmethod
     def _transact(self, change: Callable[[Tables], LogState], writes: Writes | None) -> None:
@@ -78,12 +78,15 @@ class StoredLog(ABC):
         """Releases the directory, without writing. The store can't be used afterwards."""
 
     def long_read(self) -> AbstractContextManager[Tables]:
-        """The tables as they are now, whatever is written later. End it soon, as a `hot_copy`."""
+        """Opens a read transaction, which shows the tables as they are now, whatever is written later. End it soon, as
+        a `hot_copy`.
+        """
         return self._reading()
 
     def hot_copy(self) -> Generator[Part, None, None]:
-        """The log's files as they are when the first part is taken, which any thread may do. Close it soon, and before
-        the store, because freed pages are not reused until then."""
+        """Yields a copy of the log's files in parts, as they are when the first part is taken, which any thread may do.
+        Close it soon, and before the store, because freed pages are not reused until then.
+        """
         raise StoreError(f"{self.directory} has no files to copy")
 
     # ------------------------------------------------------------------------------------------------------- writing
@@ -140,8 +143,9 @@ class StoredLog(ABC):
         )
 
     def install_step(self) -> bool:
-        """One small, synced step of the installation. It returns False after the last one, and raises as `write`
-        does."""
+        """Does one small, synced step of a snapshot's installation. It returns False after the last one, and raises as
+        `write` does.
+        """
         state = self._state
         if state.installing:
             self._transact(lambda tables: snapshot_install.take_step(tables, state, keys_max=self._step_keys_max), None)
@@ -162,7 +166,7 @@ class StoredLog(ABC):
         return self._state.applied
 
     def joined(self) -> bool:
-        """False for a new directory whose node has not finished joining (`raft.joining`)."""
+        """Whether the node has finished joining, and so may vote. A new directory has not (`raft.joining`)."""
         return self._state.joined
 
     def installing(self) -> bool:
@@ -211,7 +215,7 @@ class StoredLog(ABC):
             return layout.decode_term(index, _entry_value(tables, index))
 
     def crc(self, index: int) -> int:
-        """Like `term`, for the CRC32C that the entry's leader computed."""
+        """The CRC32C that an entry's leader computed. Only its header is checked. `KeyError` if there is none."""
         unfolded = self._unfolded.get(index)
         if unfolded is not None:
             return unfolded.crc
@@ -255,13 +259,13 @@ class StoredLog(ABC):
             yield view
 
     def index_of_seq(self, seq: int) -> int | None:
-        """The entry with the message ``seq``; None if no stored record has it."""
+        """The index of the entry with the message ``seq``; None if no stored record has it."""
         with self._reading() as tables:
             state = tables.stored_state()
             return find_seq(lambda index: _record(tables, index), state.first, state.applied, seq)
 
     def index_of_time(self, timestamp: int) -> int | None:
-        """The first entry with a message at or after ``timestamp`` (ns); None if all are earlier."""
+        """The index of the first entry with a message at or after ``timestamp`` (ns); None if all are earlier."""
         with self._reading() as tables:
             state = tables.stored_state()
             return find_time(lambda index: _record(tables, index), state.first, state.applied, timestamp)
@@ -271,7 +275,9 @@ class StoredLog(ABC):
         return list(self.each_row())
 
     def each_row(self, *, of_base: bool = False) -> Iterator[Pair]:
-        """Like `rows`, one at a time. Read to the end: only there is a missing row noticed."""
+        """Yields the rows that the state machine loads, in key order, as of the last checkpoint or ``of_base``. Read to
+        the end: only there is a missing row noticed.
+        """
         with self._reading() as tables:
             state = tables.stored_state()
             if of_base:
@@ -288,7 +294,7 @@ class StoredLog(ABC):
             return layout.unseal(key, bytes(row))
 
     def base(self) -> SnapshotHead:
-        """The base: derived state of the entry before the first stored one."""
+        """The description of the base, which is the derived state as of the entry before the first stored one."""
         return self._state.base
 
     def base_rows(self, first: int, *, after: bytes = b"", bytes_max: int | None = None) -> list[Pair]:
@@ -358,7 +364,9 @@ class StoredLog(ABC):
     def table_scan(
         self, name: str, prefixes: Sequence[bytes], after: bytes, *, rows_max: int, bytes_max: int
     ) -> list[Pair]:
-        """Like `table_get`, for the keys after ``after`` that have one of the ``prefixes`` of a `KeySet`."""
+        """The keys and rows of table ``name`` whose keys come after ``after``, and have one of the ``prefixes`` of a
+        `KeySet`. It stops on reaching ``rows_max`` or ``bytes_max``.
+        """
         start = table_rows.key_prefix(name)
         found = []
         with self._reading() as tables:

@@ -30,7 +30,9 @@ _SIZE = struct.Struct("<QQ")
 
 
 class TableSize(NamedTuple):
-    """``bytes`` counts keys, values, headers and owners, and `ROW_EXTRA_BYTES` for each row."""
+    """The number and size of a table's rows. ``bytes`` counts keys, values, headers and owners, and `ROW_EXTRA_BYTES`
+    for each row.
+    """
 
     rows: int = 0
     bytes: int = 0
@@ -66,7 +68,7 @@ def owned_key(owner: bytes, table: str = "") -> bytes:
 
 
 def split_owned_key(key: bytes) -> tuple[str, str]:
-    """The reverse of `owned_key`."""
+    """The owner and the table in a key that `owned_key` has made."""
     owner, _, table = key.removeprefix(OWNED_FROM).decode().rpartition("\0")
     return owner, table
 

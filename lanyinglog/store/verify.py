@@ -44,8 +44,9 @@ _SENT_BY_OTHERS: Final = (signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """``kind`` is pages, meta, wal, entry, record, row, posting, base row or crash. ``index`` is the entry's, if it is
-    about one."""
+    """One piece of damage that `verify` has found. ``kind`` is pages, meta, wal, entry, record, row, posting, base row
+    or crash. ``index`` is the entry's, if it is about one.
+    """
 
     kind: str
     index: int | None
@@ -89,7 +90,9 @@ class Report:
 
 
 def verify(directory: str | os.PathLike[str]) -> Report:
-    """Reads all of ``directory``; `StoreError` if it is not a data directory, or a node is using it."""
+    """Checks all of ``directory`` for damage, and returns a report. `StoreError` if it is not a data directory, or a
+    node is using it.
+    """
     path = os.path.abspath(os.fspath(directory))
     data = os.path.join(path, layout.DATA_FILE)
     if not os.path.isfile(data):

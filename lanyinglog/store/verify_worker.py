@@ -65,7 +65,7 @@ class Cell(IntEnum):
 
 
 class ScanPosition:
-    """The cells, in a file that both processes map."""
+    """The position and counts of a scan (`Cell`), in a file that both the scanner and its supervisor map."""
 
     def __init__(self, descriptor: int) -> None:
         size = 8 * len(Cell)
@@ -152,7 +152,7 @@ class Scan:
                 self._check_state(whose, self._read_wal() if has_wal else self._state)
 
     def _read_wal(self) -> LogState:
-        """The state including the WAL, whose entries are checked and counted here."""
+        """Checks and counts the entries in the WAL, and returns the log's state including them."""
         try:
             found = wal.read(self._directory, wal.load(self._directory), self._state)
         except (StoreError, CorruptEntry) as error:
@@ -243,8 +243,11 @@ class Scan:
         self._walk_keys(layout.POSTINGS, "posting", Cell.POSTINGS, check)
 
     def _walk_keys(self, name: bytes, kind: str, cell: Cell, check: Callable[[bytes, bytes], object]) -> None:
-        """Scans with a cursor, because only the database knows these keys. It reads no more of them than LMDB counts,
-        because damaged pages may form a cycle.
+        """Runs ``check`` on each key and value of the database ``name``, counts the intact ones, and reports the
+        others.
+
+        It uses a cursor, because only the database knows these keys. It reads no more of them than LMDB counts, because
+        damaged pages may form a cycle.
         """
         before = b""
         try:
@@ -279,7 +282,7 @@ class Scan:
         return int(self._txn.stat(self._databases[name])["entries"])
 
     def _renew(self) -> None:
-        """After a damaged page, LMDB refuses every further read of the same transaction."""
+        """Replaces the read transaction, because after a damaged page LMDB refuses all further reads in the old one."""
         self._txn.abort()
         self._txn = self._env.begin()
 
@@ -289,7 +292,9 @@ def print_problem(kind: str, index: int | None, message: str) -> None:
 
 
 def main(arguments: list[str]) -> None:
-    """The arguments are the directory, and the file descriptor of the `ScanPosition`."""
+    """Runs a scan, and prints its problems. The arguments are the directory, and the file descriptor of the
+    `ScanPosition`.
+    """
     directory, descriptor = arguments
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # this process may die as part of its work: no core dumps
     Scan(directory, ScanPosition(int(descriptor)), print_problem).run()

@@ -81,8 +81,9 @@ class WalPosition(NamedTuple):
 
 
 class Wal:
-    """The records after ``state`` in a file of ``size`` bytes. ``write(at, data)`` changes the file and syncs it before
-    it returns. ``at`` is where the next record goes, and ``number`` how many there are."""
+    """Appends the records that follow ``state`` to a WAL file of ``size`` bytes. ``write(at, data)`` changes the file
+    and syncs it before it returns. ``at`` is where the next record goes, and ``number`` how many there are.
+    """
 
     def __init__(
         self, write: Callable[[int, bytes], None], state: LogState, *, at: int, number: int, size: int = WAL_BYTES
@@ -105,7 +106,7 @@ class Wal:
         return True
 
     def restart(self, state: LogState) -> None:
-        """Notes that an LMDB transaction has written ``state``, and with it all entries that were here."""
+        """Starts the WAL anew, after an LMDB transaction has written ``state``, and with it all the WAL's entries."""
         self._mark, self._at, self._number = WalPosition.of(state), 0, 0
 
 
@@ -191,13 +192,14 @@ def load(directory: str) -> bytes | None:
 
 
 def nothing(stored: LogState) -> RecoveredWal:
-    """For a log whose entries are all in LMDB."""
+    """The result of recovering an empty WAL, for a log whose entries are all in LMDB."""
     return RecoveredWal(stored, {}, 0, 0)
 
 
 def read(directory: str, content: bytes | None, stored: LogState) -> RecoveredWal:
-    """The records in ``content`` that follow the LMDB transaction of ``stored``. `StoreError` if one of them is
-    lost."""
+    """Replays the records in ``content`` that follow the LMDB transaction of ``stored``, and returns the resulting
+    state and entries. `StoreError` if one of them is lost.
+    """
     if content is None:
         raise StoreError(
             f"{directory} is damaged: the wal, which holds the newest entries after a crash, is missing or truncated"
@@ -228,7 +230,9 @@ def read(directory: str, content: bytes | None, stored: LogState) -> RecoveredWa
 
 
 def _rebuild(content: bytes, at: int, mark: WalPosition) -> tuple[int, int, bytes] | None:
-    """Like `_record`, if one sector is wrong. That may be the head, so it tries each size that a record can have."""
+    """Rebuilds the record at ``at`` from its parity if one sector is wrong, and returns its number, size and body, or
+    None. The wrong sector may be the head, so it tries each size that a record can have.
+    """
     for size in range(BLOCK_BYTES, RECORD_BYTES_MAX + 1, BLOCK_BYTES):
         blocks = content[at : at + size]
         error = _parity(blocks)
