@@ -25,7 +25,9 @@ class CatchUpRounds:
         self._late = True  # a node that has just started may have been away for long
 
     def hear(self, commit: int, *, applied: int, now: float) -> None:
-        """A leader has committed entry ``commit``, and this node has applied entry ``applied``."""
+        """Updates `keeps_up`, given that a leader has committed entry ``commit``, and this node has applied entry
+        ``applied``.
+        """
         if applied >= self._goal:
             self.keeps_up = not self._late
             self._goal, self._began_at, self._late = commit, now, False
@@ -47,6 +49,6 @@ class RecentIndex:
         self._noted_at, self._span_s = now, span_s
 
     def note(self, last: int, now: float) -> None:
-        """The log ends with entry ``last`` now. Call this at every heartbeat."""
+        """Notes that the log now ends with entry ``last``. Call this at every heartbeat."""
         if now - self._noted_at >= self._span_s:
             self.last, self._newer, self._noted_at = self._newer, last, now

@@ -82,7 +82,7 @@ class DiskWatch:
 
     # --------------------------------------------------------------------------------------------------- inputs
     def begin_term(self) -> None:
-        """This node has become the leader, and sent its first entry."""
+        """Resets the measurements, when this node has become the leader and sent its first entry."""
         self._sent_at, self._acked_at = self._guard.now, math.inf
         self._slow_writes, self._behind_s = 0, 0.0
 
@@ -91,7 +91,9 @@ class DiskWatch:
             self._sent_at, self._acked_at = self._guard.now, math.inf
 
     def note_ack(self) -> None:
-        """A follower has acknowledged an entry that is not on this node's disk."""
+        """Notes the time at which a majority of the others first has an entry that is not on this node's disk. Call it
+        when a follower acknowledges such an entry.
+        """
         if self._acked_at == math.inf and self._is_behind():
             self._acked_at = self._guard.now
 
@@ -117,7 +119,9 @@ class DiskWatch:
             self._report(DiskChange.STALLED)
 
     def end_write(self) -> bool:
-        """Call it before the journal's. Returns whether this node leads, and is so slow that it should hand over."""
+        """Notes that a write has ended, and returns whether this node leads, and is so slow that it should hand over.
+        Call it before the journal's `end_write`.
+        """
         if self.is_stalled:
             self._report(DiskChange.RESUMED)
         self.is_stalled = self.is_refused = False
@@ -158,12 +162,16 @@ class DiskWatch:
 
     @property
     def wants_entry(self) -> bool:
-        """Whether to propose during a write. One without entries, such as a checkpoint, allows no comparison."""
+        """Whether to propose an entry during the write in progress, because that is overdue and has none. A write
+        without entries, such as a checkpoint, allows no comparison with the followers.
+        """
         return self.is_overdue and self._journal.last_index == self._journal.durable_index
 
     @property
     def must_step_down(self) -> bool:
-        """On a leader. It waits longer if the followers were slow too."""
+        """Whether this leader's disk has lagged behind a majority of the others for so long that it must step down.
+        That takes an election timeout, or longer if the followers were slow too.
+        """
         patience_s = min(SLOWER_FACTOR * (self._acked_at - self._sent_at), SLOW_TIMEOUTS * self._timeout_s)
         return self._behind_s >= max(self._timeout_s, patience_s) and self._is_behind()
 

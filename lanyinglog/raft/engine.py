@@ -104,7 +104,7 @@ class _NoPickle:
 
 
 class _NullPoller:
-    """The engine has no sockets to poll."""
+    """A poller that does nothing, because the engine has no sockets to poll."""
 
     def subscribe(self, *_: object) -> None: ...
     def unsubscribe(self, *_: object) -> None: ...
@@ -275,7 +275,9 @@ class Engine:
         self._hear_leader(leader, {"term": term, "commit_index": commit})
 
     def append(self, leader: str, term: int, *, after: int, entries: Iterable[Entry], commit: int) -> None:
-        """Like `follow`, and also replaces everything after entry ``after`` with ``entries`` (audit 1)."""
+        """Follows ``leader`` in ``term``, replaces everything after entry ``after`` with ``entries`` (audit 1), and
+        commits up to entry ``commit``.
+        """
         if after == self._journal.last_index and self._follows(leader, term):
             for entry in entries:
                 self._journal.append(entry)
@@ -335,7 +337,7 @@ class Engine:
         self._core._SyncObj__onMessageReceived(self._node(voter), {"type": "response_vote", "term": term})
 
     def follower_has(self, name: str, match: int) -> None:
-        """On the leader: ``name`` has everything up to entry ``match`` on its disk. `tick` counts that."""
+        """Records on the leader that ``name`` has everything up to entry ``match`` on its disk. `tick` counts that."""
         self._needs_tick |= match > self.commit
         node, next_index = self._node(name), self._core._SyncObj__raftNextIndex
         self._core._SyncObj__raftMatchIndex[node] = match
@@ -343,7 +345,9 @@ class Engine:
             next_index[node] = match + 1
 
     def heard(self, name: str, now: float) -> None:
-        """On the leader: ``name`` is alive, and counts for the leader's majority for a while (dissertation, 6.2)."""
+        """Records on the leader that ``name`` is alive, so that it counts for the leader's majority for a while
+        (dissertation, 6.2).
+        """
         self._core._SyncObj__lastResponseTime[self._node(name)] = now
 
     # ------------------------------------------------------------------------------------------------ other inputs

@@ -45,8 +45,8 @@ from lanyinglog.raft.messages import Join, Joined
 
 
 class Joining:
-    """The joining node's state. ``number`` is random, and new at every start. ``fresh``: the node is being added.
-    ``voters`` are those with which it would begin a new log, unless that ``has_existed``.
+    """The state of a node that joins with an empty directory: whom it asks, and what they have answered. ``number`` is
+    random, and new at every start. ``fresh`` means that the node is being added.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class Joining:
 
     @property
     def heard_enough(self) -> bool:
-        """Whether step 1 is done, so that the node may store and acknowledge entries."""
+        """Whether enough members have answered (step 1), so that the node may store and acknowledge entries."""
         if self._fresh:
             return 2 * len(self.peers & self._terms.keys()) > len(self.peers)
         return self.peers <= self._terms.keys()
@@ -133,7 +133,7 @@ class Joining:
 
     @property
     def unlisted(self) -> list[str]:
-        """Those of `missing` that this node's settings list as voters, but no response does."""
+        """The nodes that have not answered, and that this node's settings list as voters, but no response does."""
         return [name for name in self.missing if name not in self._listed] if self._listed else []
 
     @property

@@ -35,7 +35,9 @@ ENTRY_OVERHEAD_BYTES = 280
 
 
 class Journal:
-    """Keeps the newest ``cache_bytes_max`` bytes of entries in memory, besides those that are not on disk yet."""
+    """The Raft log of one replica, with the list interface that the engine expects. It keeps the newest
+    ``cache_bytes_max`` bytes of entries in memory, besides those that are not on disk yet.
+    """
 
     def __init__(self, store: StoredLog, *, cache_bytes_max: int) -> None:
         self._store = store
@@ -210,12 +212,14 @@ class Journal:
         self.first_index = first
 
     def drop_cache(self) -> None:
-        """For a journal whose log a snapshot has replaced."""
+        """Drops all cached entries, once a snapshot has replaced the log."""
         self._cache.clear()
         self._cache_first, self._cache_bytes = self.last_index + 1, 0
 
     def begin_write(self, checkpoint: Checkpoint | None = None) -> Writes:
-        """All changes until now as one transaction. The caller writes it, and then calls `end_write`."""
+        """Takes all changes until now, and returns them as one transaction. The caller writes it, and then calls
+        `end_write`.
+        """
         assert not self.writing, "one write at a time"
         writes = Writes(
             truncate_from=self._truncate_from,

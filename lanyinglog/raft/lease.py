@@ -39,7 +39,7 @@ class LeaderLease:
 
     @property
     def lasts(self) -> bool:
-        """Whether this node has led ever since, as far as it knows."""
+        """Whether this node has led ever since the lease was created, as far as it knows."""
         return self._replica.leads and self._replica.engine.term == self._term
 
     def is_open(self, now: float) -> bool:
@@ -55,5 +55,5 @@ class LeaderLease:
 
     @property
     def begin_s(self) -> float:
-        """See `BEGIN_SHARE`."""
+        """The age in seconds up to which a worker may start a delivered message without checking its ownership."""
         return BEGIN_SHARE * self._timeout_s

@@ -53,7 +53,7 @@ class Membership:
 
     @property
     def index(self) -> int:
-        """The entry that set the newest members."""
+        """The index of the entry that set the newest members."""
         return self._known[-1][0]
 
     def added(self, index: int, command: bytes) -> None:

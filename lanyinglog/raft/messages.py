@@ -113,7 +113,7 @@ class VoteRequest(PeerMessage):
 
 @fixed(frozen=True, slots=True)
 class Vote(PeerMessage):
-    """The vote is granted. A refusal has no message."""
+    """Grants the sender's vote to a candidate. A refusal has no message."""
 
     kind = 136
 

@@ -64,7 +64,9 @@ class Repair:
         self._events: list[tuple[RepairEvent, int, str | None]] = []
 
     def take_events(self) -> list[tuple[RepairEvent, int, str | None]]:
-        """``(what, index, node)`` since the last call. ``node`` is the one whose copy was used."""
+        """Returns and clears the events since the last call, each as ``(what, index, node)``. ``node`` is the one whose
+        copy was used.
+        """
         events, self._events = self._events, []
         return events
 
@@ -118,7 +120,9 @@ class Repair:
             self._ready.pop(index, None)
 
     def arrived(self, sender: str, copy: Copy, now: float) -> None:
-        """Handles a response. It is ignored if unsolicited, and counts as empty if it fails a check."""
+        """Keeps a peer's copy of a damaged entry for the next write. It is ignored if unsolicited, and counts as empty
+        if it fails a check.
+        """
         want = self._wanted.get(copy.index)
         if want is None or copy.index in self._ready:
             return

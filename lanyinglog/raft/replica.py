@@ -260,7 +260,9 @@ class Replica:
                     self.send(sender, fetch)
 
     def _give_base(self, to: str, fetch: FetchChunk, now: float) -> None:
-        """Sends ``to`` the chunk that it requests. Raises if that is beyond repair, so that another node leads."""
+        """Sends ``to`` the chunk of the snapshot that it requests. Raises if that is beyond repair, so that another
+        node leads.
+        """
         try:
             self.send(to, self.source.answer(to, fetch, now))
         except CorruptEntry as damage:
@@ -560,7 +562,9 @@ class Replica:
         self._transfer.begin(to, now)
 
     def _transfer_to_majority(self, now: float) -> None:
-        """Begins a transfer as soon as a voter keeps up. After an election, that is before the first proposal."""
+        """Transfers leadership from this diverged node to a voter that has not diverged, as soon as one keeps up. After
+        an election, that is before the first proposal.
+        """
         for name in sorted(self.guard.voters - self.diverged):
             if now >= self._successor_retry_at.get(name, now) and self.keeps_up(name, now):
                 self._successor_retry_at[name] = now + DIVERGED_RETRY_TIMEOUTS * self.timing.election_timeout_s
@@ -596,7 +600,9 @@ class Replica:
         return due and not self.journal.writing
 
     def begin_write(self, checkpoint: Checkpoint | None = None, trim: Trim | None = None) -> Writes:
-        """All changes until now as one transaction, perhaps with a ``checkpoint`` and a ``trim``."""
+        """Takes all changes until now, and returns them as one transaction, perhaps with a ``checkpoint`` and a
+        ``trim``.
+        """
         assert checkpoint is None or checkpoint.applied <= self.engine.commit
         stage, install = self.sink.begin_write()
         if trim is not None:
@@ -637,12 +643,14 @@ class Replica:
 
     # -------------------------------------------------------------------------------------------------- outputs
     def take_outbox(self) -> list[Outgoing]:
-        """The messages that may leave now, in order for each peer. The others stay until their sync is done."""
+        """Removes and returns the messages that may leave now, in order for each peer. The others stay until their sync
+        is done.
+        """
         return self.guard.take_released(self.journal.durable_version)
 
     def take_answers(self) -> list[Outgoing]:
-        """Like `take_outbox`, after a write and before `end_write`. Don't send them if the write installed a snapshot:
-        the log that they refer to is gone.
+        """Removes and returns the messages that the write in progress releases. Call it after that write is on disk,
+        and before `end_write`. Don't send them if the write installed a snapshot: the log that they refer to is gone.
         """
         return self.guard.take_released(self.journal.writing_version)
 

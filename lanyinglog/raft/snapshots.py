@@ -71,13 +71,13 @@ class Recoveries:
         self.followers = {name: one for name, one in self.followers.items() if one.needed <= index}
 
     def needed(self, now: float) -> int | None:
-        """The first entry that any of them needs, or None."""
+        """The first entry that any recovering follower needs, or None. It drops those whose time is up."""
         self.followers = {name: one for name, one in self.followers.items() if now <= one.ends_at}
         return min((one.needed for one in self.followers.values()), default=None)
 
 
 class SnapshotSource:
-    """The leader's side."""
+    """The leader's side of a snapshot transfer: offers the base, and answers requests for its chunks."""
 
     def __init__(self, store: StoredLog) -> None:
         self._store = store
@@ -112,12 +112,14 @@ class SnapshotSource:
         self.draws.pop(name, None)
 
     def percent(self, name: str) -> int | None:
-        """How much of the base ``name`` has asked for, or None."""
+        """The percentage of the base that ``name`` has asked for, or None."""
         return self.draws[name][1] if name in self.draws else None
 
 
 class SnapshotSink:
-    """The follower's side. ``installed`` turns true when the whole snapshot is on disk, and replaces the log."""
+    """The follower's side of a snapshot transfer: requests the chunks, and hands them to the writes. ``installed``
+    turns true when the whole snapshot is on disk, and replaces the log.
+    """
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
@@ -134,7 +136,7 @@ class SnapshotSink:
 
     @property
     def percent(self) -> int | None:
-        """How much of a snapshot is on disk here, or None."""
+        """The percentage of an arriving snapshot that is on disk here, or None."""
         return None if self._head is None else 100 * self._received // max(1, self._head.rows)
 
     @property

@@ -22,7 +22,9 @@ LOST_LOG_ADVICE = (
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """Another member. Only a leader knows ``match``, its last entry on disk, and ``lag``, the entries it lacks."""
+    """The status of another member. Only a leader knows ``match``, its last entry on disk, and ``lag``, the entries it
+    lacks.
+    """
 
     match: int | None
     lag: int | None
@@ -37,7 +39,9 @@ class PeerStatus:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """``role`` is one of `engine.Role`, or learner or stranger; ``members`` maps each name to voter or learner."""
+    """The replication status of one log on one node. ``role`` is one of `engine.Role`, or learner or stranger;
+    ``members`` maps each name to voter or learner.
+    """
 
     node: str
     role: str
