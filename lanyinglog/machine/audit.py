@@ -20,7 +20,9 @@ BEGUN = "begun"
 
 
 class AuditedChange(NamedTuple):
-    """``via`` is the process that has named ``by``, or empty. Both kinds of arguments are JSON objects."""
+    """An administrative change that somebody has asked for. ``via`` is the process that has named ``by``, or empty.
+    Both kinds of arguments are JSON objects.
+    """
 
     operation: str
     by: str
@@ -63,7 +65,7 @@ class _OperationRecords:
         self.count += 1
 
     def pop(self) -> int:
-        """Removes the oldest number among those of the most frequent callers."""
+        """Removes and returns the oldest number among those of the most frequent callers."""
         _, _, by = self._ranks.pop()
         number = self._numbers[by].pop(0)
         if self._numbers[by]:
@@ -125,7 +127,7 @@ class AuditTrail:
         self._changed.add(number)
 
     def erase_personal(self, first_index: int) -> None:
-        """Follows a trim of the entries before ``first_index``."""
+        """Erases the personal arguments of the records whose entries precede ``first_index``. Call it after a trim."""
         while self._personal and self.records[number := next(iter(self._personal))].entry < first_index:
             record = self.records[number]
             self.records[number] = record._replace(change=record.change._replace(personal="{}"))

@@ -154,7 +154,9 @@ def join_transaction(preconditions: bytes, batch: bytes) -> bytes:
 
 
 def _split(command: bytes, start: int, stop: int) -> tuple[bytes, SkimmedBatch | None]:
-    """The reverse of `join_transaction`, for the bytes from ``start`` to ``stop``."""
+    """Splits the bytes from ``start`` to ``stop`` into the preconditions and the batch that `join_transaction` has
+    joined.
+    """
     if start + _PRECONDITIONS_SIZE.size > stop:
         return b"", None
     preconditions_at = start + _PRECONDITIONS_SIZE.size

@@ -134,7 +134,9 @@ class DelayedBatches:
         return owner != known_owner
 
     def _free_key(self, key: bytes, timestamp: int) -> bytes:
-        """Clients learn the due time from the reply, but not the id. Steps vary, so that a crowd needs few each."""
+        """Returns ``key``, or if that is taken, a free one with a slightly later due time. The time changes because
+        clients learn it from the reply, but not the id. Steps vary, so that a crowd needs few each.
+        """
         due, id = KEY.unpack(key)
         step = 1 + timestamp % MOVED_NS_MAX
         while key in self.sizes or key in self.outcomes:
@@ -175,7 +177,9 @@ class DelayedBatches:
                 del self.writers[table]
 
     def put_for(self, body: bytes, at: ApplyContext) -> int:
-        """Like `put`, for a command with the delay itself: see `encode_delay_for`."""
+        """Applies a command that delays a batch by a duration (`encode_delay_for`), remembers that duration, and
+        returns the due time.
+        """
         if len(body) < _DELAY.size:
             raise BadRequest("malformed delayed batch")
         waiting, due = len(self.sizes), self.put(body[_DELAY.size :], at)
@@ -236,7 +240,7 @@ class DelayedBatches:
         return found
 
     def fresh(self, key: bytes) -> bytes | None:
-        """A batch that no checkpoint has yet. The others are in the store."""
+        """The pending batch under ``key`` if no checkpoint has it yet, or else None. The others are in the store."""
         return self._fresh.get(key)
 
     def take_changes(self) -> Mapping[bytes, bytes | None]:
@@ -264,5 +268,5 @@ def encode_delay(due_ns: int, id: int, batch: bytes) -> bytes:
 
 
 def encode_delay_for(delay_ns: int, due_ns: int, id: int, batch: bytes) -> bytes:
-    """The same for a batch that is due at ``due_ns`` because it is to wait for ``delay_ns``."""
+    """The body of a command that delays ``batch`` by ``delay_ns``, which makes it due at ``due_ns``."""
     return _DELAY.pack(delay_ns) + encode_delay(due_ns, id, batch)

@@ -30,7 +30,9 @@ class FeatureLevel(OneRow):
     release = ""
 
     def rise(self, body: bytes, at: ApplyContext) -> None:
-        """Apply a level command. `UnsupportedVersion` if this version does not know that level."""
+        """Applies a command that raises the feature level. `UnsupportedVersion` if this version does not know that
+        level.
+        """
         try:
             number, release = codec.unpack(body)
         except (ProtocolError, TypeError, ValueError) as error:

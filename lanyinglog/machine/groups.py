@@ -112,7 +112,7 @@ class Group:
 
     @property
     def floor(self) -> int:
-        """Everything up to this seq is done."""
+        """The highest seq up to which all messages are done."""
         return self.done.first_missing - 1
 
     def fetched(self, wall_ns: int) -> int:
@@ -192,7 +192,7 @@ def encode_settlements(settlements: Iterable[Settlement]) -> bytes:
 
 
 def in_entries(settlements: Sequence[Settlement]) -> Iterator[Sequence[Settlement]]:
-    """``settlements`` in parts that fit into a command each."""
+    """Splits ``settlements`` into parts that fit into a command each."""
     part, size = list[Settlement](), 0
     for settlement in settlements:
         more = len(settlement.done) + len(settlement.failures) + 4  # allow for the group's name
@@ -244,7 +244,7 @@ class Groups:
 
     # --------------------------------------------------------------------------------------------------- commands
     def change(self, body: bytes, at: ApplyContext) -> None:
-        """Apply a command for one group: see `encode_change`."""
+        """Applies a command that creates, changes or removes one group (`encode_change`)."""
         try:
             verb, name, *values = codec.unpack(body)
             if at.level < level_needed(verb, *values):
@@ -290,7 +290,9 @@ class Groups:
 
     @property
     def holder(self) -> str | None:
-        """The group with ``hold`` that lags most. There may be 200,000, so the heap is updated lazily."""
+        """The name of the group with ``hold`` that lags most, or None. There may be 200,000, so the heap is updated
+        lazily.
+        """
         while self._oldest:
             oldest, name = self._oldest[0]
             if name not in self._holding:
@@ -303,7 +305,7 @@ class Groups:
 
     @property
     def held_seq(self) -> int:
-        """Retention must keep messages from this seq on, because a group with ``hold`` has not settled them."""
+        """The seq from which retention must keep messages, because a group with ``hold`` has not settled them."""
         holder = self.holder
         if holder is None:
             return SEQ_MAX
@@ -453,17 +455,19 @@ class Groups:
     # ----------------------------------------------------------------------------------------------- checkpoint
     @property
     def changed(self) -> Collection[bytes]:
-        """The keys of the rows that `take_changes` would give."""
+        """The keys of the rows that have changed since the last `take_changes`."""
         return self._changed
 
     def take_changes(self) -> Mapping[bytes, bytes | None]:
-        """See `Part`. The key of a group's row is its name, and of a failed message's row that and the seq."""
+        """Returns the rows that have changed since the last call, and forgets the changes (`Part`). The key of a
+        group's row is its name, and of a failed message's row that and the seq.
+        """
         rows = self.changes()
         self._changed.clear()
         return rows
 
     def changes(self) -> Mapping[bytes, bytes | None]:
-        """What `take_changes` would give."""
+        """The rows that have changed since the last `take_changes`, which stay marked as changed."""
         return {key: self._row(key) for key in sorted(self._changed)}
 
     def _row(self, key: bytes) -> bytes | None:

@@ -137,7 +137,9 @@ class TopicTable:
         return postings
 
     def load(self, rows: Mapping[bytes, bytes]) -> None:
-        """See `Part`. Blocks may be posted again after this, which does no harm: postings are a set."""
+        """Replaces the table with the stored ``rows`` (`Part`). Blocks may be posted again after this, which does no
+        harm: postings are a set.
+        """
         loaded = [(key.decode(), Topic(*codec.unpack(value))) for key, value in rows.items()]
         self._table = OrderedDict(sorted(loaded, key=lambda pair: pair[1].last_seq))
         self._newest = max((topic.number for _, topic in loaded), default=0)

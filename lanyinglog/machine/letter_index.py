@@ -30,7 +30,9 @@ class Redriven(IntEnum):
 
 
 class IndexedLetter(NamedTuple):
-    """``source`` is the seq of the original message, or of an earlier letter of it that was redriven."""
+    """A dead letter in the index. ``source`` is the seq of the original message, or of an earlier letter of it that was
+    redriven.
+    """
 
     seq: int
     source: int

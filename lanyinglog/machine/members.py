@@ -23,7 +23,7 @@ DEPARTED_MAX = 1_000
 
 @dataclass(frozen=True, slots=True)
 class ClusterMember:
-    """``peer`` is where other members reach it, ``host:port``."""
+    """A voter or learner of a log. ``peer`` is where other members reach it, ``host:port``."""
 
     peer: str
     votes: bool = True
@@ -57,18 +57,18 @@ class Members:
         return Members(table, self.departed | {name})
 
     def at(self, addresses: Mapping[str, str]) -> Members:
-        """The same members, with those of ``addresses`` in place of their stored ones."""
+        """A copy of these members, in which ``addresses`` replace the stored addresses."""
         table = {name: ClusterMember(addresses.get(name, one.peer), one.votes) for name, one in self.table.items()}
         return Members(table, self.departed)
 
     def encode(self) -> bytes:
-        """A canonical encoding."""
+        """Encodes the members, so that equal members give equal bytes."""
         table = {name: [member.peer, member.votes] for name, member in sorted(self.table.items())}
         return codec.pack({"members": table, "departed": sorted(self.departed)})
 
     @classmethod
     def decode(cls, data: bytes) -> Members:
-        """The reverse of `encode`; `BadRequest` for bytes that it does not make."""
+        """Decodes what `encode` has made; `BadRequest` for any other bytes."""
         try:
             value: Any = codec.unpack(data)
             table = {

@@ -21,7 +21,9 @@ _LENGTHS = [bytes([length]) for length in range(256)]
 
 
 class PackedRows:
-    """``rows`` are time, key and value, and ``time_of`` gives the time of a value. A key has at most 255 bytes."""
+    """A compact mapping of keys to values, which iterates in the order of time. ``rows`` are time, key and value, and
+    ``time_of`` gives the time of a value. A key has at most 255 bytes.
+    """
 
     def __init__(self, time_of: Callable[[bytes], int], rows: Iterable[tuple[int, bytes, bytes]] = ()) -> None:
         self._time_of = time_of
@@ -50,7 +52,7 @@ class PackedRows:
                 yield record[1 : 1 + record[0]]
 
     def add(self, time: int, key: bytes, value: bytes) -> None:
-        """``key`` must be new, and ``time`` should be the latest."""
+        """Adds a row. ``key`` must be new, and ``time`` should be the latest."""
         record, rounded = _LENGTHS[len(key)] + key + value, float(time)
         if rounded > self._newest:
             self._newest = rounded

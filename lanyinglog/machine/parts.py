@@ -97,7 +97,7 @@ class StateParts:
 
     @property
     def level(self) -> int:
-        """See `machine.feature_level`."""
+        """The log's feature level (`machine.feature_level`)."""
         return self._feature_level.number
 
     @property

@@ -31,7 +31,9 @@ _FILTER_ROW = b"f"
 
 
 class Purge(NamedTuple):
-    """``number`` is 1 to NUMBER_MAX, drawn at random by the caller."""
+    """A request to hide all messages so far of the topics that match ``filter``. Its idempotency ``number`` is 1 to
+    NUMBER_MAX, drawn at random by the caller.
+    """
 
     filter: str
     number: int
@@ -45,7 +47,7 @@ class Purge(NamedTuple):
 
     @classmethod
     def decode(cls, body: bytes) -> Purge:
-        """The reverse of `encode`; `BadRequest` for bytes that it does not make."""
+        """Decodes the body of a purge command; `BadRequest` for bytes that `encode` does not make."""
         try:
             purge = cls(*codec.unpack(body))
             if purge.encode() == body:
@@ -86,7 +88,9 @@ class Purged:
         return Purged({**self.filters, pattern: seq}, shapes)
 
     def with_changes(self, changes: Mapping[str, int | None]) -> Purged:
-        """`with_filter` for several. None drops a filter. Its shape stays, which costs only a look-up."""
+        """Returns a copy in which each filter of ``changes`` hides messages up to its seq. None drops a filter. Its
+        shape stays, which costs only a look-up.
+        """
         filters = {**self.filters}
         for pattern, seq in changes.items():
             if seq is None:
@@ -97,7 +101,7 @@ class Purged:
 
 
 def _shape(pattern: str) -> str:
-    """A character for each token: its wildcard, or t."""
+    """The shape of a filter, with a character for each token: its wildcard, or t for a literal."""
     return "".join(token if token in ("*", ">") else "t" for token in pattern.split("."))
 
 
@@ -128,7 +132,9 @@ class Purges:
             self._changes[_FILTER_ROW + purge.filter.encode()] = codec.pack(at.last_seq)
 
     def check(self, purge: Purge) -> None:
-        """The leader's check before it proposes ``purge``. Raises `BadRequest`."""
+        """Raises `BadRequest` if ``purge`` names tables, or too many filters are purged. The leader checks that before
+        it proposes it.
+        """
         if purge.filter.startswith(TABLE_PREFIX):
             raise BadRequest(f"{purge.filter!r} names tables, which a purge does not change: delete their keys")
         if len(self.purged.filters) >= FILTERS_MAX and purge.filter not in self.purged.filters:

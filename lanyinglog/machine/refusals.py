@@ -11,8 +11,11 @@ from lanyinglog.format.conditions import Attempt, Refusal, RefusalReason
 
 
 class RefusedBatch(NamedTuple):
-    """``producer``, ``number`` and ``sender`` are the batch's, and ``topic`` is its first. For a transaction,
-    ``settles`` is that of its `transaction.Preconditions`."""
+    """The command that records that a batch's conditions did not hold.
+
+    ``producer``, ``number`` and ``sender`` are the batch's, and ``topic`` is its first. For a transaction,
+    ``settles`` is that of its `transaction.Preconditions`.
+    """
 
     refusal: Refusal
     producer: bytes
@@ -29,7 +32,7 @@ class RefusedBatch(NamedTuple):
 
     @classmethod
     def decode(cls, body: bytes) -> RefusedBatch:
-        """The reverse of `encode`. `BadRequest` for bytes that it does not make."""
+        """Decodes the body of a refusal command. `BadRequest` for bytes that `encode` does not make."""
         try:
             head, attempt, settles = codec.unpack(body)
             reason, position, seq, producer, number, sender, topic = _typed(head, int, int, int, bytes, int, str, str)

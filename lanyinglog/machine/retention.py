@@ -80,7 +80,7 @@ def encode_trim(point: TrimPoint) -> bytes:
 
 
 def decode_trim(body: bytes) -> TrimPoint:
-    """`BadRequest` unless it is what `encode_trim` wrote."""
+    """Decodes the body of a trim command. `BadRequest` unless it is what `encode_trim` wrote."""
     if len(body) != _TRIM.size:
         raise BadRequest(f"a trim command of {len(body)} bytes")
     return TrimPoint(*_TRIM.unpack(body))
@@ -120,8 +120,9 @@ class LogStart(OneRow):
 
 @dataclass(frozen=True, slots=True)
 class LogExtent:
-    """The entries to choose from: ``first_index``, which has ``first_seq``, to ``stored``. ``record`` looks one up.
-    ``last_seq`` messages and ``end_bytes`` have come since the log began."""
+    """The part of a log in which a trim point is chosen: the entries from ``first_index``, which has ``first_seq``, to
+    ``stored``. ``record`` looks one up.
+    """
 
     first_index: int
     first_seq: int

@@ -262,7 +262,7 @@ class StateMachine(StateParts):
         return Stored(first_seq, seq - first_seq, timestamp)
 
     def take_checkpoint(self) -> Checkpoint:
-        """All that changed since the last call, as of `applied`. It is given once: the caller must store it."""
+        """Returns all that changed since the last call, as of `applied`. It is given once: the caller must store it."""
         rows: dict[bytes, bytes | None] = {_META: codec.pack([self.last_seq, self.last_timestamp, self.end_bytes])}
         for letter, part, _ in PARTS:
             rows.update((letter + key, row) for key, row in self.parts[part].take_changes().items())
@@ -285,7 +285,9 @@ class StateMachine(StateParts):
         tables: dict[bytes, dict[bytes, bytes]] = {}
 
         def of_producers() -> Iterator[tuple[bytes, bytes]]:
-            """Sets the other rows aside. A dict of the producers' rows would be larger than their table."""
+            """Yields the rows of producers, and sets the other rows aside. A dict of the producers' rows would be
+            larger than their table.
+            """
             for key, row in rows:
                 if key[:1] == PRODUCERS_PART:
                     yield key[1:], row
@@ -308,7 +310,9 @@ class StateMachine(StateParts):
 
 
 def locate_runs(command: bytes, record: EntryRecord) -> tuple[RunLocation, ...]:
-    """`Applied.runs` of an entry that was applied before, from its record alone."""
+    """Finds the topic, seqs and position of each accepted run in an entry that was applied before. It gives the same as
+    `Applied.runs`, from the entry's bytes and its record alone.
+    """
     if record.count == 0:
         return ()
     seq = record.first_seq

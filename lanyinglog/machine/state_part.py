@@ -51,7 +51,7 @@ class OneRow(ABC):
 
     @abstractmethod
     def encode(self) -> bytes:
-        """The row."""
+        """Encodes the whole part as one row."""
 
     @abstractmethod
     def decode(self, row: bytes) -> None:

@@ -21,7 +21,7 @@ BatchChanges = Sequence[tuple[int, RunChanges]]
 
 
 def decode_row(key: bytes, row: bytes) -> Row:
-    """The row that is stored as ``row``."""
+    """Decodes the stored bytes ``row`` of the table row with this ``key``."""
     seq, timestamp, lengths = ROW_HEAD.unpack_from(row)
     owner_bytes, header_bytes = divmod(lengths, 1 << OWNER_SHIFT)
     headers_at = ROW_HEAD.size + owner_bytes

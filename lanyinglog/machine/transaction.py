@@ -17,7 +17,9 @@ from lanyinglog.wire.groups import SETTLED_AT_ONCE_MAX as SETTLES_MAX
 
 
 class Preconditions(NamedTuple):
-    """``settles`` lists the messages that must be open, each by group name, revision (`groups.Group`) and seq. With
+    """What must hold for a transaction's batch to be stored, and what is changed along with it.
+
+    ``settles`` lists the messages that must be open, each by group name, revision (`groups.Group`) and seq. With
     ``is_dead_letter`` the batch is a dead letter. With ``delayed_key`` it is the due delayed batch with that key
     (`delayed`). With ``access`` it is the audit message of that key change (`access`).
     """
@@ -28,13 +30,13 @@ class Preconditions(NamedTuple):
     access: bytes | None = None
 
     def encode(self) -> bytes:
-        """The bytes before the batch."""
+        """Encodes the preconditions, as they precede the batch in a command."""
         last = [] if self.access is None else [self.access]
         return codec.pack([list(self.settles), self.is_dead_letter, self.delayed_key, *last])
 
     @classmethod
     def decode(cls, body: bytes) -> Preconditions:
-        """The reverse of `encode`. `BadRequest` for bytes that it does not make."""
+        """Decodes and checks preconditions. `BadRequest` for bytes that `encode` does not make."""
         try:
             settles, is_dead_letter, delayed_key, *last = codec.unpack(body)
             (access,) = last or (None,)

@@ -18,7 +18,7 @@ from lanyinglog.machine.tables import BatchChanges, parse_changes
 
 
 class MqttMachine(Protocol):
-    """What that needs of the `StateMachine`."""
+    """The part of the `StateMachine` that `apply_mqtt` needs."""
 
     last_seq: int
     mqtt: MqttSessions

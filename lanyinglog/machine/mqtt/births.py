@@ -83,7 +83,9 @@ class Births:
         self.changes[_HEARD] = b""
 
     def lateness(self, keys: WillKeys, epoch: int, alive_seq: int) -> Lateness:
-        """That of the will of ``epoch``, whose connection has outlived ``alive_seq``."""
+        """How far newer birth messages have overtaken the will of ``epoch``, whose connection has outlived
+        ``alive_seq``.
+        """
         births = (self.newest.get(key, (0, 0)) for key in keys)
         return Lateness(sum(newer > epoch and seq > alive_seq for newer, seq in births))
 

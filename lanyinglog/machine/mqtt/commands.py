@@ -88,12 +88,14 @@ def encode_positions(incarnation: int, number: int, positions: Sequence[tuple[in
 
 
 def encode_log_positions(incarnation: int, number: int, positions: Sequence[tuple[int, LogPosition]]) -> bytes:
-    """Like `encode_positions`, for positions in logs other than ``main``."""
+    """The body of an update that moves many sessions in logs other than ``main``, each with its epoch and position."""
     return _join(incarnation, number, 0, LOG_POSITIONS, codec.pack(positions))
 
 
 def encode_acknowledged(incarnation: int, number: int, acknowledged: Sequence[tuple[int, Acknowledged]]) -> bytes:
-    """Like `encode_positions`, for what is acknowledged beyond them."""
+    """The body of an update that records for many sessions, each given by its epoch, what is acknowledged beyond their
+    positions.
+    """
     return _join(incarnation, number, 0, ACKNOWLEDGED, codec.pack(acknowledged))
 
 
@@ -119,7 +121,7 @@ def epoch_in(body: bytes) -> int:
 
 
 def opening_in(body: bytes) -> OpenSession | None:
-    """The update ``body`` if it opens a session. Raises `BadRequest`."""
+    """Decodes the update ``body`` if it opens a session, and otherwise returns None. Raises `BadRequest`."""
     size, *_, operation = _SIZE_AND_HEAD.unpack_from(body)
     return decode_fields(OPEN, body[_U32.size : _U32.size + size]) if operation & OPERATION_BITS == OPEN else None
 
@@ -172,7 +174,9 @@ def _record(*shapes: _Shape, make: Callable[..., Any] = lambda *values: values) 
 
 
 def _extended(shape: _Shape, least: int, *defaults: object) -> _Shape:
-    """A record whose fields after the first ``least`` came with a later feature level, and may be absent."""
+    """The shape of a record whose fields after the first ``least`` came with a later feature level. If they are absent,
+    it fills in ``defaults``.
+    """
     is_list = _plain(list)
     return lambda values: shape([*values, *defaults] if len(is_list(values)) == least else values)
 
@@ -229,7 +233,9 @@ DUTIES: Mapping[str, _Shape] = {
 
 
 def decode_fields(operation: int, header: bytes) -> Any:
-    """The update in ``header``, without its epoch and batch, or epochs, perhaps with positions. Raises `BadRequest`."""
+    """Decodes and checks the fields of the update in ``header``. Depending on ``operation``, they are the update
+    without its epoch and batch, or epochs, perhaps with positions. Raises `BadRequest`.
+    """
     try:
         return _FIELDS[operation](codec.unpack(header[HEAD.size :]))
     except (ProtocolError, KeyError, TypeError, ValueError) as error:
@@ -237,7 +243,7 @@ def decode_fields(operation: int, header: bytes) -> Any:
 
 
 def decode_duty(header: bytes) -> tuple[str, tuple[Any, ...]]:
-    """The reverse of `encode_duty`. Raises `BadRequest`."""
+    """The name and the checked values of the duty in ``header`` (`encode_duty`). Raises `BadRequest`."""
     try:
         name, *values = codec.unpack(header)
         return name, DUTIES[name](values)

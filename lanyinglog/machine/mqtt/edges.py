@@ -32,7 +32,9 @@ class EdgeEvent(NamedTuple):
 
 @dataclass(slots=True)
 class EdgeIncarnation:
-    """``name`` is that of the process, and ``events`` counts all that it has had."""
+    """One incarnation of an edge process, with its latest events. ``name`` is that of the process, and ``events``
+    counts all that it has had.
+    """
 
     name: str
     events: int = 0

@@ -61,7 +61,7 @@ class Outbox:
 
     @property
     def held_seq(self) -> int:
-        """Retention must keep the messages from this seq on."""
+        """The seq from which retention must keep messages, because some are not forwarded yet."""
         return min((one.forwarded + 1 for one in self.by_log.values() if one.is_waiting), default=SEQ_MAX)
 
     def note_stored(self, runs: Sequence[SkimmedRun], first_seq: int, entry: int) -> bool:

@@ -105,7 +105,9 @@ class MqttLimits(NamedTuple):
 
 
 def shared_limits() -> MqttLimits:
-    """Nothing is reserved for backends, because most MQTT clients are users."""
+    """The limits that all owners share: on sessions, subscriptions, bytes of wills and shared subscriptions. Nothing is
+    reserved for backends, because most MQTT clients are users.
+    """
     return MqttLimits(
         SharedLimit(SESSIONS_MAX, "MQTT sessions", 0),
         SharedLimit(ALL_SUBSCRIPTIONS_MAX, "MQTT subscriptions", 0),
@@ -130,7 +132,9 @@ def _check_share(limit: SharedLimit, owner: str, held: Counter[str], *, used: in
 
 
 class MqttSessions:
-    """A part of the state. The state machine sets ``groups`` and ``logs``, and stores the commands' batches."""
+    """All MQTT sessions and wills, as a part of the state. The state machine sets ``groups`` and ``logs``, and stores
+    the commands' batches.
+    """
 
     groups: Groups
     logs: LogTable
@@ -284,7 +288,9 @@ class MqttSessions:
             self.has_news |= self.edges.note(incarnation, None if what is None else EdgeEvent(number, what))
 
     def _open(self, incarnation: int, asked: OpenSession, at: ApplyContext) -> tuple[StoredSession, bool]:
-        """MQTT 5.0, 3.1.4: a takeover breaks the old connection, and only a session that goes on can save its will."""
+        """Opens or resumes a session for a new connection, and returns it and whether it was resumed. A takeover breaks
+        the old connection, and only a session that goes on can save its will (MQTT 5.0, 3.1.4).
+        """
         name = session_name(asked.owner, asked.client_id)
         old = self.table.named(name)
         self._check_capacity(asked, old, at)
@@ -329,7 +335,9 @@ class MqttSessions:
         _check_share(limits.will_bytes, owner, self.wills.held_bytes, used=self.wills.bytes, more=more)
 
     def _change(self, old: StoredSession, update: SessionUpdate, at: ApplyContext) -> StoredSession:
-        """Returns the session as a `SessionResult` has it."""
+        """Applies ``update`` to the positions, packet ids and subscriptions of a session, and returns the session as a
+        `SessionResult` has it.
+        """
         is_early, before = at.level < MQTT_SIZES_SINCE, self.table.subscriptions_of(old)
         position = moved(old, update.position, at.last_seq).position
         change = before.change_for(update, position, at.last_seq, subscriptions_max(at.level))
@@ -513,9 +521,11 @@ class MqttSessions:
         self.wills.births.hear(incarnations, seq, self.table.connected)
 
     def _duty_expire(self, at: ApplyContext, key: str, read_seq: int) -> None:
-        """Lets the command's batch delete the retained row ``key``, which the leader read at ``read_seq``.
+        """Raises `Lost` if the retained row ``key`` may have changed since the leader read it at ``read_seq``.
+        Otherwise the command's batch deletes it. Only earlier releases propose this.
 
-        Only earlier releases propose it."""
+        Only earlier releases propose it.
+        """
         if self._retained_seqs.get(_bucket(key.encode()), 0) > read_seq:
             raise Lost("the retained message may have been replaced")
 
@@ -528,7 +538,7 @@ class MqttSessions:
                 self._end(session, at)
 
     def _duty_forwarded(self, at: ApplyContext, log: str, since: int, number: int, through: int, is_new: bool) -> None:
-        """See `Outbox.advance`."""
+        """Records that the outbox's messages up to ``through`` have been forwarded to ``log`` (`Outbox.advance`)."""
         self.outbox.advance(log, since, number, through, new_since=at.entry if is_new else None)
 
     def note_retained(self, keys: Iterable[bytes], last_seq: int) -> None:
@@ -538,7 +548,9 @@ class MqttSessions:
             self._changed_buckets.add(bucket)
 
     def note_birth(self, header: bytes, keys: Sequence[bytes], last_seq: int) -> None:
-        """Like `note_retained`, and in addition, if the messages are those of the update ``header``."""
+        """Records a birth message if the update ``header`` has changed the retained row of its own will's topic.
+        ``keys`` are the rows that its messages up to ``last_seq`` have changed. Call it in addition to `note_retained`.
+        """
         epoch = commands.HEAD.unpack_from(header)[2]
         if (will := self.wills.terms.get(epoch)) is not None and will.keys and will.keys[0] in keys:
             self.wills.births.note(will.keys, epoch, last_seq)
@@ -550,7 +562,9 @@ class MqttSessions:
         return of_sessions + len(self.wills.changes) + len(self.wills.births.changes)
 
     def take_changes(self) -> Mapping[bytes, bytes | None]:
-        """See `Part`. A log on which nobody has used MQTT has no rows."""
+        """Returns the rows that have changed since the last call, and forgets the changes (`Part`). A log on which
+        nobody has used MQTT has no rows.
+        """
         rows = {**self.table.take_changes(), **self.wills.take_changes(), **self.outbox.take_changes()}
         for bucket in sorted(self._changed_buckets):
             rows[_BUCKET + _BUCKET_NUMBER.pack(bucket)] = codec.pack(self._retained_seqs[bucket])

@@ -20,7 +20,9 @@ _ALWAYS, _IF_NEW = 0, 1  # Retain Handling, MQTT 5.0, 3.8.3.1
 
 
 class SubscriptionChange(NamedTuple):
-    """First the ``removed`` go. Then each of ``put`` is added, or replaces the active one of its filter.
+    """A planned change of one session's subscriptions.
+
+    First the ``removed`` go. Then each of ``put`` is added, or replaces the active one of its filter.
 
     ``growth`` is what that adds to their number, and ``position`` is the session's afterwards.
     """
@@ -32,7 +34,9 @@ class SubscriptionChange(NamedTuple):
 
 
 class SessionSubscriptions:
-    """``active`` is by filter. While ``is_inline``, all are stored in the row of their session (`table`)."""
+    """The active and the ended subscriptions of one session. ``active`` is by filter. While ``is_inline``, all are
+    stored in the row of their session (`table`).
+    """
 
     __slots__ = ("_ended", "_first_until", "_shared", "active", "is_inline")
 
@@ -55,7 +59,7 @@ class SessionSubscriptions:
         return len(self) - self._shared
 
     def put(self, one: StoredSubscription) -> StoredSubscription | None:
-        """Returns the subscription that ``one`` replaces."""
+        """Adds ``subscription``, and returns the active one of the same filter that it replaces, if any."""
         if one.until is not None:
             self._ended[one], self._first_until = None, min(self._first_until, one.until)
             return None
@@ -78,7 +82,9 @@ class SessionSubscriptions:
         return [one for one in self._ended if (one.until or 0) <= position]
 
     def change_for(self, update: SessionUpdate, position: int, last_seq: int, most: int) -> SubscriptionChange:
-        """What ``update`` does at ``position``, in a log that ends at ``last_seq``. Raises `Busy` beyond ``most``."""
+        """Plans the change that ``update`` makes at ``position``, in a log that ends at ``last_seq``, without applying
+        it. Raises `Busy` beyond ``most`` subscriptions.
+        """
         passed = self.passed(position)
         if not (update.unsubscribe or update.retained_sent or update.subscribe):
             return SubscriptionChange(passed, (), -len(passed), position)

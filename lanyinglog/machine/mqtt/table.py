@@ -33,7 +33,7 @@ _NO_SUBSCRIPTIONS = SessionSubscriptions(is_inline=False)
 
 
 def session_name(owner: str, client_id: str) -> str:
-    """Sorts by client id, which has no NUL."""
+    """The key of a session, made of its client id and owner. It sorts by client id, which has no NUL."""
     return f"{client_id}\0{owner}"
 
 
@@ -72,7 +72,7 @@ class SessionTable:
         return (self.by_epoch[self._epochs[one]] for one in self._epochs.irange(name, inclusive=(False, True)))
 
     def subscriptions_of(self, session: StoredSession) -> SessionSubscriptions:
-        """For reading only."""
+        """The subscriptions of ``session``, which the caller must not change."""
         return self._subscriptions.get(session.number, _NO_SUBSCRIPTIONS)
 
     def whole(self, session: StoredSession) -> StoredSession:
@@ -99,7 +99,7 @@ class SessionTable:
         self._drop_passed(session)
 
     def put_progress(self, session: StoredSession) -> None:
-        """Like `put`, if only the second row has changed."""
+        """Replaces ``session`` when only its progress has changed, so that only its second row is rewritten."""
         self.by_epoch[session.epoch] = self.changed[_PROGRESS + _NUMBER.pack(session.number)] = session
         self._drop_passed(session)
 
@@ -149,7 +149,7 @@ class SessionTable:
         return set(groups)
 
     def remove(self, session: StoredSession) -> set[str]:
-        """Returns the groups of its shared subscriptions."""
+        """Removes ``session`` and its subscriptions, and returns the groups of the shared ones."""
         left: set[str] = set()
         if subscriptions := self.subscriptions_of(session):
             change = SubscriptionChange(list(subscriptions), (), -len(subscriptions), session.position)

@@ -38,7 +38,9 @@ def moved(session: StoredSession, position: int, last_seq: int) -> StoredSession
 def moved_in_logs(
     session: StoredSession, positions: Sequence[LogPosition], routes: Routes, filters: Container[str]
 ) -> StoredSession:
-    """``session`` at ``positions``, which add the starts of its ``filters``. Logs without a route go."""
+    """Returns ``session`` advanced to ``positions`` in other logs, which add the starts of its ``filters``. Positions
+    in logs without a route are dropped.
+    """
     logs = {one.log: one for one in session.logs}
     for new in positions:
         old = logs.get(new.log)
@@ -71,7 +73,9 @@ def check_starts(session: StoredSession, most: int) -> None:
 
 
 def interrupted(session: StoredSession, last_seq: int) -> StoredSession:
-    """``session`` after a connection that could not say how far it has sent."""
+    """Returns ``session`` with everything up to ``last_seq`` marked as possibly sent, for a connection that could not
+    say how far it has sent.
+    """
     return session._replace(sent_seq=last_seq, logs=tuple(one._replace(sent_seq=SEQ_MAX) for one in session.logs))
 
 

@@ -31,7 +31,9 @@ def will_row_key(epoch: int) -> bytes:
 
 
 class WillTerms(NamedTuple):
-    """``session`` is the name of its session (`machine.mqtt.table.session_name`), and ``size`` that of its batch."""
+    """What the state keeps in memory about a will. ``session`` is the name of its session
+    (`machine.mqtt.table.session_name`), and ``size`` that of its batch.
+    """
 
     session: str
     delay_s: int
@@ -104,7 +106,7 @@ class Wills:
         return self._due_by_session.get(session, [])
 
     def fresh(self, epoch: int) -> bytes | None:
-        """A batch that no checkpoint has yet. The others are in the store."""
+        """The batch of the will ``epoch`` if no checkpoint has it yet, or else None. The others are in the store."""
         return self.changes.get(_BATCH + _EPOCH.pack(epoch))
 
     def _set(self, epoch: int, terms: WillTerms) -> None:

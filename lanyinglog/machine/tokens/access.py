@@ -55,7 +55,7 @@ _HASH_BYTES_MAX = 256
 
 
 class Login(NamedTuple):
-    """Only `access.passwords` reads the hash."""
+    """A user of ``key`` who signs in with a password. Only `access.passwords` reads the hash."""
 
     key: str
     password_hash: bytes
@@ -80,8 +80,9 @@ def user_bytes_max(level: int) -> int:
 
 
 def _check_applied_name(noun: str, name: object, bytes_max: int = NAME_BYTES_MAX) -> str:
-    """The deterministic part of `check_name`, for applying commands. Which characters are printable depends on the
-    Python version, so only the leader checks that, before it proposes the command.
+    """Returns ``name`` if its type and length are valid, or raises `BadRequest`. This is the deterministic part of
+    `check_name`, for applying commands. Which characters are printable depends on the Python version, so only the
+    leader checks that, before it proposes the command.
     """
     if type(name) is not str or _REVOKED in name or not 1 <= len(name.encode()) <= bytes_max:
         raise _bad_name(noun, name, bytes_max)
@@ -93,7 +94,7 @@ def _bad_name(noun: str, name: object, bytes_max: int) -> BadRequest:
 
 
 class Access:
-    """The keys, as a part of the state."""
+    """The signing keys, revocations, admissions and logins, as a part of the state."""
 
     def __init__(self) -> None:
         self.keys: dict[str, Key] = {}
@@ -131,7 +132,7 @@ class Access:
         )
 
     def change(self, body: bytes, at: ApplyContext) -> None:
-        """Applies a command: see `encode_access`."""
+        """Applies a command that changes a key or its logins, or revokes its tokens (`encode_access`)."""
         try:
             verb, name, *values = codec.unpack(body)
             _CHANGES[verb](self, _check_applied_name("key", name), at, *values)
@@ -158,7 +159,9 @@ class Access:
             self._put(name, "", over.joined(self.revocations.get((name, ""))))
 
     def _rotate(self, name: str, at: ApplyContext, url: str, signers: Sequence[Sequence[object]], *_: object) -> None:
-        """Replaces only the signers, so that it can't undo an administrator's change that came just before."""
+        """Replaces a key's signers with those from its JWKS ``url``. It changes nothing else, so that it can't undo an
+        administrator's change that came just before.
+        """
         key = self._known(name)
         if at.level < PROVIDERS_SINCE or key.jwks_url != url:
             raise BadRequest(f"the key {name!r} does not take its public keys from {url!r:.200}")
@@ -175,7 +178,9 @@ class Access:
             self._put(name, "", merged._replace(until_ns=merged.times_ns[0] + LIFE_S_MAX * SECOND_NS))
 
     def _revoke(self, name: str, at: ApplyContext, user: str, wall_ns: Sequence[int] = ()) -> None:
-        """An empty ``user`` revokes the tokens of all users."""
+        """Revokes the tokens that the key ``name`` has signed for ``user``, and deletes that user's login. An empty
+        ``user`` stands for all users.
+        """
         made = Revocation((at.timestamp,), at.timestamp + self._known(name).life_s * SECOND_NS)
         wall_ns = _wall_times(wall_ns, at)
         if len(self.revocations) >= REVOKED_MAX:  # drop all expired ones: a restart may change their order
@@ -261,7 +266,9 @@ class Access:
         return Revocation((), entry=max(revocation.entry for revocation in gone)).with_times(times_ns)
 
     def keep_up(self, body: bytes, at: ApplyContext) -> None:
-        """Applies an internal command of the leader: see `encode_upkeep`."""
+        """Applies the leader's command that records admitted tokens, and corrects the times of revocations
+        (`encode_upkeep`).
+        """
         try:
             admitted, corrected = codec.unpack(body)
             admissions, corrections = list(map(Admission.of, admitted)), list(map(Correction.of, corrected))
@@ -285,7 +292,9 @@ class Access:
                 self._drop(old)
 
     def _drop(self, admission: Admission) -> None:
-        """Drops a record. A voided token stays void, because the revocation's time is raised to its ``iat``."""
+        """Drops the record of an admitted token. A voided token stays void, because the revocation's time is raised to
+        its ``iat``.
+        """
         del self.admissions[admission.fingerprint]
         self._note_row(admission_key(admission.fingerprint))
         for user in (admission.user, ""):
@@ -322,8 +331,10 @@ class Access:
         self.recent_rows.note(target.decode())
 
     def take_changes(self) -> Mapping[bytes, bytes | None]:
-        """See `Part`. A row key is the key's name, followed by the user for a revocation. For an admission, the name is
-        empty and the fingerprint stands in for the user. A login's is `LOGIN_ROW` and its name.
+        """Returns the rows that have changed since the last call, and forgets the changes (`Part`).
+
+        A row key is the key's name, followed by the user for a revocation. For an admission, the name is empty and the
+        fingerprint stands in for the user. A login's is `LOGIN_ROW` and its name.
         """
         rows = {target: self.row(target) for target in sorted(self._changed)}
         self._changed.clear()
@@ -339,7 +350,9 @@ class Access:
         )
 
     def row(self, target: bytes, level: int | None = None) -> bytes | None:
-        """With ``level``, a key lacks the fields of later feature levels, which would make its reader fail."""
+        """Encodes the key, login, admission or revocation with the row key ``target``, or returns None if there is
+        none. With ``level``, a key lacks the fields of later feature levels, which would make its reader fail.
+        """
         name, is_revocation, user = target.decode().partition(_REVOKED)
         if not is_revocation:
             if name not in self.keys:
@@ -372,7 +385,7 @@ class Access:
             self.recent.note(concerned)
 
     def _set_row(self, target: bytes, row: bytes | None) -> tuple[str, str] | None:
-        """Returns the key and user whose rights it may change."""
+        """Stores or deletes what ``row`` encodes, and returns the key and user whose rights that may change."""
         name, is_revocation, user = target.decode().partition(_REVOKED)
         if not is_revocation:
             key = None if row is None else Key.of(codec.unpack(row))

@@ -85,7 +85,8 @@ class Key(NamedTuple):
         return room_rights
 
     def as_dict(self, level: int | None = None) -> dict[str, Any]:
-        """The inverse of `of`. Fields that older nodes do not know are omitted unless they are set.
+        """The key's fields by name, as `of` takes them. Fields that older nodes do not know are omitted unless they are
+        set.
 
         With ``level`` it is for an edge that knows no later feature level, and would fail on the fields of one.
         """

@@ -25,8 +25,9 @@ FINGERPRINT_BYTES = 16
 
 
 class Revocation(NamedTuple):
-    """``times_ns`` are the times at which it may have been made, latest first. ``entry`` is the index of its entry, or
-    0 before feature level 9. ``until_ns`` is its expiry at levels before 8.
+    """A revocation of the tokens that were issued until it was made. ``times_ns`` are the times at which it may have
+    been made, latest first. ``entry`` is the index of its entry, or 0 before feature level 9. ``until_ns`` is its
+    expiry at levels before 8.
     """
 
     times_ns: tuple[int, ...]
@@ -34,7 +35,9 @@ class Revocation(NamedTuple):
     entry: int = 0
 
     def made_ns(self, now_ns: int) -> int:
-        """When it was made, if the time is ``now_ns``."""
+        """The time at which it counts as made: the latest of ``times_ns`` that is not in the future at ``now_ns``, or
+        else the earliest.
+        """
         return next((one for one in self.times_ns if one <= now_ns + SKEW_NS), self.times_ns[-1])
 
     def covers(self, issued_at: int, now_ns: int) -> bool:
@@ -70,7 +73,7 @@ class Revocation(NamedTuple):
 
     @classmethod
     def of_row(cls, row: list[int]) -> Revocation:
-        """The reverse of `as_row`."""
+        """The revocation with these values of a checkpoint (`as_row`)."""
         return cls((row[0], *row[3:]), *row[1:3])
 
 
