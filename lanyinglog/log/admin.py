@@ -93,7 +93,9 @@ class LogAdmin:
         return (await self._states.at(index))._asdict()
 
     async def checksum(self, first: int, last: int) -> RangeChecksum:
-        """This node's answer in a comparison of copies (`format.comparison`)."""
+        """Computes this node's checksum of the entries ``first`` to ``last``, for a comparison of copies
+        (`format.comparison`). If it can't read them all, the result only says which entries it has.
+        """
         core, store = self._driver.core, self._store
         kept = RangeChecksum(core.replica.journal.first_index, min(self.stored_commit, core.applier.machine.applied))
         recent = core.applier.tail.record(first)
@@ -245,7 +247,7 @@ class LogAdmin:
             await self._driver.wait_turn()
 
     def hot_copy(self) -> Generator[Part, None, None]:
-        """See `StoredLog.hot_copy`. `Busy` while a snapshot is installed."""
+        """Returns a copy of the log's files in parts (`StoredLog.hot_copy`). `Busy` while a snapshot is installed."""
         if self._driver.loop.installing:
             raise Busy("this node is installing a snapshot of the log")
         return self._store.hot_copy()

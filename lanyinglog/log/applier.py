@@ -49,7 +49,9 @@ class LoadedState(NamedTuple):
 
 
 def load_state(store: StoredLog) -> LoadedState:
-    """Takes seconds for a large state. Any thread may call it, while nothing writes to ``store``."""
+    """Loads the state machine and its base from ``store``. That takes seconds for a large state. Any thread may call
+    it, while nothing writes to ``store``.
+    """
     machine = StateMachine()
     machine.load(store.applied(), store.each_row())
     return LoadedState(machine, load_base(store))
@@ -120,7 +122,9 @@ class Applier:
         self._has_changed_much = True
 
     def checkpoint(self, now: float) -> Checkpoint:
-        """All changes since the last checkpoint. They must be written, and `written` must be called then."""
+        """Takes all changes since the last checkpoint, and returns them. They must be written, and `written` must be
+        called then.
+        """
         self._checkpoint_first_index = self.machine.log_start.first_index
         self.stored_end_bytes = self.machine.end_bytes
         self._checkpoint_at = now

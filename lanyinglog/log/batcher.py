@@ -239,7 +239,9 @@ class Batcher:
         return is_worth_pipelining and len(self._in_flight) < limits.entries_in_flight_max
 
     def take(self) -> Proposal:
-        """The next entry's commands, in arrival order. Membership changes and urgent commands get an entry each."""
+        """Removes the next entry's commands from the queue, and returns them in arrival order. Membership changes and
+        urgent commands get an entry each.
+        """
         waiting = self.queue
         limits = self._limits
         count_max = limits.entry_batches_max

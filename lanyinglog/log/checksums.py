@@ -21,7 +21,9 @@ TERMS_MAX = 4_096
 
 
 def range_checksum(store: StoredLog, first: int, last: int) -> int:
-    """A positive number that JSON can hold. Any thread may call it. Raises what `StoredLog.term` does."""
+    """A checksum over a sample of the entries ``first`` to ``last``, as a positive number that JSON can hold. Any
+    thread may call it. Raises what `StoredLog.term` does.
+    """
     distance = 1 << ((last - first) // SPACED_ENTRIES_MAX).bit_length()
     sample = {last, *range(first + -first % distance, last, distance)}
     for _ in range(TERMS_MAX):

@@ -38,11 +38,12 @@ class CursorGuard(Protocol):
         """Whether it is known now that the reader may get its messages up to ``seq``."""
 
     async def confirm(self, seq: int) -> None:
-        """Returns if it may get them, and raises otherwise."""
+        """Returns once the reader is known to have the right to its messages up to ``seq``. Raises if it has not."""
 
 
 class LogCursor:
-    """``after`` is the last seq that was scanned for ``filters``, and ``eras`` the lineage that the reader knows.
+    """A reader's position in a log, with its filters. ``after`` is the last seq that was scanned for ``filters``, and
+    ``eras`` the lineage that the reader knows.
 
     With ``keys``, the only filter is the topic of a table, and the cursor gets only the changes to these keys.
     """

@@ -82,12 +82,15 @@ class DiskReads:
             raise Busy("this node is installing a snapshot of the log")
 
     async def run(self, read: Callable[[], T], check: Callable[[], None]) -> T:
-        """The result of ``read``, which is called again if a trim or a repair came between. ``check`` raises if the
-        result would be invalid now. Raises `CorruptEntry` and `Busy`."""
+        """Runs ``read`` in a thread, and returns its result. It is called again if a trim or a repair came between.
+        ``check`` raises if the result would be invalid now. Raises `CorruptEntry` and `Busy`.
+        """
         return await self._retrying(partial(self.in_thread, read), check)
 
     async def run_sliced(self, read: Callable[[Callable[[], bool]], None], check: Callable[[], None]) -> None:
-        """Like `run`, for a read that can end early. Its argument tells it whether it should."""
+        """Runs a read that can end early: in the event loop while the kernel's cache serves all reads, and otherwise in
+        a thread. Its argument tells it whether it should end. Retries and errors are as in `run`.
+        """
 
         async def attempt() -> None:
             if trio.current_time() >= self._inline_from:
@@ -102,8 +105,9 @@ class DiskReads:
         await self._retrying(attempt, check)
 
     def run_now(self, read: Callable[[Callable[[], bool]], None]) -> bool:
-        """Like `run_sliced`, in the caller's step. Returns False if it failed, or would have to wait for a thread, a
-        pause or its turn. The caller then starts over with `run_sliced`."""
+        """Runs a read that can end early at once, in the caller's step. Returns False if it failed, or would have to
+        wait for a thread, a pause or its turn. The caller then starts over with `run_sliced`.
+        """
         began = trio.current_time()
         if began < self._inline_from or self._resume_at - began >= PAUSE_S_MIN:
             return False
@@ -129,7 +133,9 @@ class DiskReads:
         self._account(began, *self._timed(partial(read, lambda: now() >= late_at)))
 
     async def run_steps(self, begin: Callable[[], Steps[T]]) -> T:
-        """Like `run`, for the steps that ``begin`` returns. Other reads run between their slices."""
+        """Runs the steps that ``begin`` returns in threads, a slice at a time, and returns their result. Other reads
+        run between the slices. Retries and errors are as in `run`.
+        """
 
         async def attempt() -> T:
             steps = begin()
@@ -169,7 +175,9 @@ class DiskReads:
         return False
 
     async def in_thread(self, read: Callable[[], T]) -> T:
-        """Calls ``read`` once. Callers are served in the order of their calls."""
+        """Calls ``read`` once in a worker thread, and returns its result. Callers are served in the order of their
+        calls.
+        """
         async with self._threads:
             await self._pause()
             began = trio.current_time()

@@ -16,7 +16,9 @@ from collections import deque
 
 
 class EntryPacer:
-    """The window grows by an entry for each ``wait_per_entry_s`` of the quorum wait. ``now`` is monotonic seconds."""
+    """Decides how many small entries may be in flight, and when the next may leave. The window grows by an entry for
+    each ``wait_per_entry_s`` of the quorum wait. ``now`` is monotonic seconds.
+    """
 
     def __init__(self, *, window_max: int, wait_per_entry_s: float, waits_kept: int) -> None:
         self._window_max = window_max

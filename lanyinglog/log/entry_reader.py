@@ -46,7 +46,9 @@ class EntryReader:
         raise NotLeader("this node is not the leader", hint=self._driver.core.hooks.leader_hint())
 
     async def extent(self) -> CommittedExtent:
-        """It includes all that this node knew to be committed before the call. Raises `Busy`."""
+        """The range of this node's committed entries, with their last timestamp and seq. It includes all that this node
+        knew to be committed before the call. Raises `Busy`.
+        """
         commit = self._driver.core.replica.engine.commit
         while self._driver.core.applier.machine.applied < commit:
             await self._driver.wait_turn()

@@ -22,7 +22,7 @@ COVERED_TOKENS_MAX = 32
 
 
 class FilterSet:
-    """A filter stays until it was discarded as often as it was added."""
+    """A set of topic filters that counts its members: a filter stays until it is discarded as often as it was added."""
 
     __slots__ = ("_counts", "_first_tokens", "_for_reads", "_index")
 

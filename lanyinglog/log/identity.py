@@ -13,7 +13,9 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class LogIdentity:
-    """The defaults stand for a node that says nothing, as those up to 0.6.0 do."""
+    """What a node tells its peers about its log in a handshake. The defaults stand for a node that says nothing, as
+    those up to 0.6.0 do.
+    """
 
     eras: tuple[int, ...] = ()
     """The ids of the eras that the node has applied, the oldest first. An empty node has none."""
@@ -40,5 +42,7 @@ class LogIdentity:
 
 
 def voters_checksum(names: Iterable[str]) -> int:
-    """Stands for ``names`` in the peer handshake, whose frames are too small for hundreds of them."""
+    """A CRC32 of the sorted ``names``. It stands for them in the peer handshake, whose frames are too small for
+    hundreds.
+    """
     return zlib.crc32(" ".join(sorted(names)).encode())

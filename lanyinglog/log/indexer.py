@@ -25,7 +25,9 @@ log = structlog.get_logger()
 
 
 async def keep_indexed(index: TopicIndex, driver: Driver, store: StoredLog) -> None:
-    """Runs for ever. No failure ends the node, because reads are correct without the index."""
+    """Adds each new checkpoint's entries to the topic index, until cancelled. No failure ends the node, because reads
+    are correct without the index.
+    """
     limiter = trio.CapacityLimiter(1)
     has_work, has_failed, seen, rebuilt = True, False, None, 0
     retry_at = cut_at = trio.current_time()

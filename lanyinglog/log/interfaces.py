@@ -36,7 +36,7 @@ class KnownGroup(Protocol):
 
 
 class ReadableTables(Protocol):
-    """See `log.tables.reader.TableReader`."""
+    """The interface for reading a log's tables. `log.tables.reader.TableReader` documents its members."""
 
     @property
     def stored_sizes(self) -> Mapping[str, TableSize]: ...
@@ -78,7 +78,7 @@ class AppliedLogState(Protocol):
 
 
 class ReadableLog(AppliedLogState, Protocol):
-    """See `log.reader.LogReader`."""
+    """The interface for reading a log's messages and state. `log.reader.LogReader` documents its members."""
 
     @property
     def name(self) -> str: ...
@@ -134,7 +134,9 @@ class ReadableLog(AppliedLogState, Protocol):
 
 
 class WritableLog(Protocol):
-    """See `log.proposer.LogProposer`. A remote log never has a `lease`."""
+    """The interface for writing to a log. `log.proposer.LogProposer` documents its members. A remote log never has a
+    `lease`.
+    """
 
     def submit(self, batch: BatchView, *, received: float, more: bool = False) -> Ticket: ...
 
@@ -157,7 +159,7 @@ class WritableLog(Protocol):
 
 
 class ServedLog(Protocol):
-    """Both halves of one log."""
+    """A log that clients are served from: its reader and its proposer."""
 
     @property
     def reader(self) -> ReadableLog: ...

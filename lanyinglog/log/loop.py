@@ -94,7 +94,9 @@ class Loop:
             self.core.receive(sender, message, now)
 
     def heard(self) -> Writes | None:
-        """Call after the last message of a read. Returns the write to start before the next step, if any."""
+        """Returns the write to start before the next step, if small appends have just come, or else None. Call it after
+        the last message of a read.
+        """
         if self.installing or self._writing or self._writes is not None:
             return None
         is_small_append = 0 < self.core.replica.journal.unwritten_bytes <= WRITTEN_FIRST_BYTES_MAX
@@ -259,7 +261,9 @@ class Loop:
         return None
 
     def installed(self, core: LogCore, now: float, wall_ns: int) -> None:
-        """The store has finished the installation, and ``core`` was made from it. A step is due."""
+        """Continues with ``core``, which was made from the store after it finished installing a snapshot. A step is
+        due.
+        """
         assert core.hooks is self.core.hooks, "every core of a log must be given the same hooks"
         core.adopt(self.core)
         core.advance(now, wall_ns)  # applies the snapshot's two entries, so that no reader sees less than before

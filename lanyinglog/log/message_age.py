@@ -23,12 +23,14 @@ class Arrivals:
         self._times: list[float] = []
 
     def note(self, last_seq: int, ahead_ns: int, now: float) -> None:
-        """Records that the log ends at ``last_seq``, whose timestamp is ``ahead_ns`` in the future."""
+        """Marks that the log ends at ``last_seq`` now, but only if its timestamp is at least `AHEAD_NS_MIN` in the
+        future.
+        """
         if ahead_ns >= AHEAD_NS_MIN:
             self.mark(last_seq, now)
 
     def mark(self, last_seq: int, now: float) -> None:
-        """Like `note`, whatever the timestamp."""
+        """Marks that all messages up to ``last_seq`` are here now, whatever their timestamps."""
         if self._seqs and last_seq <= self._seqs[-1]:
             return
         if len(self._seqs) >= MARKS_MAX:

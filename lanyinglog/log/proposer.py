@@ -49,7 +49,9 @@ class LogProposer:
             await self._driver.wait_moved()
 
     def check_topics(self, batch: BatchView) -> None:
-        """See `LogCore.check_topics`. It is for batches that do not pass through `submit`."""
+        """Raises if the log can't take the topics or rows of ``batch`` (`LogCore.check_topics`). It is for batches that
+        do not pass through `submit`.
+        """
         self._driver.core.check_topics(batch)
 
     async def commit(self, kind: int, body: bytes, *, messages: int = 0) -> Stored:
@@ -57,17 +59,23 @@ class LogProposer:
         return await self.command(kind, body, messages=messages).wait()
 
     def command(self, kind: int, body: bytes, *, messages: int = 0, frees_space: bool = False) -> Ticket:
-        """Like `commit`, but returns the ticket, for callers that need the outcome even after a cancellation."""
+        """Proposes a command, and returns its ticket without waiting. Unlike `commit`, that gives the outcome even
+        after a cancellation.
+        """
         ticket = self._driver.core.command(kind, body, trio.current_time(), messages=messages, frees_space=frees_space)
         self._driver.wake()
         return ticket
 
     def must_wait(self, batch: BatchView) -> bool:
-        """Whether a transaction of ``batch`` needs `transact_if`. See `ConditionGate.must_wait`."""
+        """Whether a transaction of ``batch`` has to wait for conditions, and so needs `transact_if`
+        (`ConditionGate.must_wait`).
+        """
         return self._driver.core.gate.must_wait(batch, trio.current_time())
 
     def transact_if(self, preconditions: Preconditions, batch: BatchView) -> ConditionalTicket:
-        """See `LogCore.transact_if`."""
+        """Queues a transaction that is stored only if the conditions of ``batch`` hold, and returns its ticket
+        (`LogCore.transact_if`).
+        """
         ticket = self._driver.core.transact_if(preconditions, batch, trio.current_time())
         self._driver.wake()
         return ticket
@@ -77,7 +85,7 @@ class LogProposer:
         self._driver.core.require_level(needed, what)
 
     def record_admission(self, fingerprint: bytes, key: str, user: str, issued_at: int) -> None:
-        """See `TokenExchange.record_admission`."""
+        """Has the log record that this node admitted a token before its ``iat`` (`TokenExchange.record_admission`)."""
         self._driver.core.tokens.record_admission(fingerprint, key, user, issued_at)
         self._driver.wake()
 
@@ -116,5 +124,5 @@ class LogProposer:
         return self._lease
 
     async def wait_leader(self) -> None:
-        """See `Driver.wait_leader`. Afterwards `lease` shows whether this node leads."""
+        """Returns when the leader changes. Afterwards `lease` shows whether this node leads."""
         await self._driver.wait_leader()

@@ -37,7 +37,7 @@ class SpaceBudget:
         self._admitted += state_bytes
 
     def check_users_rows(self, more: int, held: Callable[[], int]) -> None:
-        """Raises as `admit` does, unless a user who has ``held()`` bytes of rows may add ``more``.
+        """Raises `StorageFull` or `Busy` unless a user who has ``held()`` bytes of rows may add ``more``.
 
         Shares count bytes. But what stops a log is pages, of which a row may take several times its size. So half of
         the store's headroom is for messages and backends, and the other half also for users who hold little.

@@ -48,7 +48,7 @@ class Stages:
         self.under_way[index] = [came_at, self.now, math.inf]
 
     def written(self, now: float) -> None:
-        """All entries that were proposed until now are on this node's disk."""
+        """Records that all entries which were proposed until now are on this node's disk."""
         for moments in self.under_way.values():
             if moments[2] == math.inf:
                 moments[2] = now

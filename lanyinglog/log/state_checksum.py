@@ -43,7 +43,9 @@ def is_replaced(applier: Applier, store: StoredLog) -> bool:
 
 
 class StateScan:
-    """Reads the state that ``applier`` has now. ``tables`` is a `StoredLog.long_read` that has just begun."""
+    """Computes the checksums of the state that ``applier`` has now, in slices. ``tables`` is a `StoredLog.long_read`
+    that has just begun.
+    """
 
     def __init__(self, applier: Applier, tables: Tables) -> None:
         machine = applier.machine
@@ -59,7 +61,9 @@ class StateScan:
         self.slice_cpu_s = 0.0
 
     def read_slice(self, is_late: Callable[[], bool] = lambda: False) -> None:
-        """Call it until there is a `result`, from any thread."""
+        """Adds the next slice of rows to the checksums, and sets `result` after the last. Call it until then, from any
+        thread.
+        """
         began = time.thread_time()
         for count, (part, number) in enumerate(self._steps, start=1):
             self._sums[part] = (self._sums[part] + number) % _MODULUS
@@ -77,7 +81,7 @@ def _steps(tables: Tables, changes: dict[bytes, bytes | None]) -> Iterator[tuple
 
 
 class StateChecksums:
-    """Answers the requests for one log."""
+    """Answers the requests for checksums of one log's state."""
 
     def __init__(self, driver: Driver, store: StoredLog, disk: DiskReads) -> None:
         self._driver, self._store, self._disk = driver, store, disk
@@ -85,8 +89,9 @@ class StateChecksums:
         self._slicing = trio.Lock()  # so that several requests slow the node no more than one
 
     async def at(self, index: int) -> StateChecksum:
-        """The state as of entry ``index``. If the node has passed that entry, or does not reach it soon, the result has
-        only ``applied``. Raises `Busy`."""
+        """The checksums of the state as of entry ``index``. If the node has passed that entry, or does not reach it
+        soon, the result has only ``applied``. Raises `Busy`.
+        """
         if not self._requests.available_tokens:
             raise Busy(f"this node is comparing its state for {REQUESTS_MAX} other clients")
         async with self._requests:

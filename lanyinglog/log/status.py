@@ -64,7 +64,9 @@ class NodeStatus:
 
 
 def _fields_of(status: NodeStatus | ReplicaStatus | PeerStatus) -> dict[str, Any]:
-    """`dataclasses.asdict` without its deep copy, which costs more than all the rest of a status request."""
+    """The fields of ``status`` by name. Unlike `dataclasses.asdict` it makes no deep copy, which costs more than all
+    the rest of a status request.
+    """
     return {name: getattr(status, name) for name in status.__slots__}
 
 
@@ -88,7 +90,9 @@ class ClusterView:
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> ClusterView:
-        """The reverse of `asdict`. Other keys are ignored. Raises `KeyError`, `TypeError` or `ValueError`."""
+        """The view with these ``values``, as `asdict` gives them. Other keys are ignored. Raises `KeyError`,
+        `TypeError` or `ValueError`.
+        """
         view = cls(**{name: values[name] for name in cls.__slots__})
         if not 0 < view.election_timeout_s < 86_400:
             raise ValueError(f"an election timeout of {view.election_timeout_s} s")

@@ -52,17 +52,19 @@ class _Allowance:
         self._is_late = is_late
 
     def spend(self, work: int) -> bool:
-        """Returns whether the call may go on."""
+        """Deducts ``work``, and returns whether the call may go on."""
         self.left = 0 if self._is_late() else self.left - work
         return self.left > 0
 
     def for_scan(self) -> _Allowance:
-        """Itself, or else the call's last piece of work."""
+        """The allowance for a scan: this one if it has work left, or else a last one of `SCAN_WORK`."""
         return self if self.left > 0 else _Allowance(SCAN_WORK)
 
 
 class History:
-    """The reads of one log's ``store`` and ``index``. Each call makes progress, even if it ``is_late`` at once."""
+    """Reads one log's older messages from its ``store``, guided by its ``index``. Each call makes progress, even if it
+    ``is_late`` at once.
+    """
 
     def __init__(self, store: StoredLog, index: TopicIndex) -> None:
         self._store = store
@@ -72,7 +74,9 @@ class History:
     def read(
         self, page: PageBuilder, is_late: Callable[[], bool] = lambda: False, *, in_memory: int | None = None
     ) -> None:
-        """Continues ``page``, at most to the last stored record. It scans nothing from the seq ``in_memory`` on."""
+        """Adds the next matching stored messages to ``page``, at most to the last stored record. It scans nothing from
+        the seq ``in_memory`` on.
+        """
         segments = self._index.segments  # first, so that the transaction has all of their entries
         with self._store.entry_views() as views:
             self._read(page, segments, views, _Allowance(WORK_MAX, is_late), in_memory)
@@ -164,8 +168,9 @@ class History:
         return topic.decode(), first_seq, record.timestamp + first_seq - record.first_seq, count, run
 
     def count_back(self, count: BackwardCount, is_late: Callable[[], bool] = lambda: False) -> None:
-        """Continues ``count``, whose end must be a stored message. Of the entries that the index covers, it reads only
-        the runs of a `BackwardPage`."""
+        """Moves ``count`` further back through the stored messages. Its end must be one of them. Of the entries that
+        the index covers, it reads only the runs of a `BackwardPage`.
+        """
         allowance, segments = _Allowance(WORK_MAX, is_late), self._index.segments
         begin = count.end
         while (allowance.left > 0 or count.end == begin) and not count.is_done:
@@ -190,7 +195,9 @@ class History:
         return index
 
     def _count_found(self, segment: IndexSegment, count: BackwardCount, allowance: _Allowance) -> bool:
-        """Like `_read_found`, backwards."""
+        """Moves ``count`` back over the runs that a search of ``segment`` has found. False if that search is not done
+        yet.
+        """
         high = segment.head.last_seq
         if count.end < high:
             record = self._store.record(self._index_of(count.end))
@@ -234,13 +241,15 @@ class History:
         return self._store.entry(index).command
 
     def seq_at_time(self, timestamp: int) -> int | None:
-        """The first stored message at or after ``timestamp``, or None if all are earlier."""
+        """The seq of the first stored message at or after ``timestamp``, or None if all are earlier."""
         index = self._store.index_of_time(timestamp)
         return None if index is None else seq_at_time(self._store.record(index), timestamp)
 
 
 def _name(entry: Entry, record: EntryRecord) -> tuple[int, int, int]:
-    """Identifies an entry. Its index would not, because erasure rewrites entries, and a restore replaces them."""
+    """A key that identifies an entry. Its index would not, because erasure rewrites entries, and a restore replaces
+    them.
+    """
     return entry.crc, record.first_seq, record.timestamp
 
 

@@ -101,7 +101,9 @@ class SubscriberIndex(Generic[Who]):
         return found
 
     def collect(self, topics: Iterable[str], found: dict[Who, list[str]]) -> Iterator[None]:
-        """Adds the result of `among` to ``found``. It yields after each `STEP_WORK`, and may be changed meanwhile."""
+        """Adds each subscriber of any of ``topics`` to ``found``, with the topics that it matches. It yields after each
+        `STEP_WORK`, and the index may be changed meanwhile.
+        """
         pause_at = self.work + STEP_WORK
         for topic in filter(self._may_match if self._root.branches else self._exact.__contains__, topics):
             matched = self._exact.get(topic, {})
@@ -115,7 +117,9 @@ class SubscriberIndex(Generic[Who]):
                 yield
 
     def _may_match(self, topic: str) -> bool:
-        """Rules out most topics that nobody wants, in a fifth of the time of `_match`."""
+        """Whether any subscriber may want ``topic``. It rules out most that nobody wants, in a fifth of the time of
+        `_match`.
+        """
         branches = self._root.branches
         for token in topic.split("."):
             if ">" in branches or "*" in branches:
@@ -128,7 +132,7 @@ class SubscriberIndex(Generic[Who]):
         return topic in self._exact
 
     def _match(self, topic: str, found: dict[Who, None]) -> int:
-        """Adds the subscribers in the trie to ``found``, and returns the work."""
+        """Adds the subscribers whose wildcard filters match ``topic`` to ``found``, and returns the work."""
         tokens, reached, work = topic.split("."), [(self._root, 0)], 0
         for branch, at in reached:  # it grows
             if branch.rest:

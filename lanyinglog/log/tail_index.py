@@ -36,7 +36,9 @@ class _Block:
 
 
 class TailIndex:
-    """An index of ``runs``, which has the runs of each entry. The owner appends to that list, and calls `drop`."""
+    """An index by topic of ``runs``, which has the runs of each entry. The owner appends to that list, and calls
+    `drop`.
+    """
 
     def __init__(self, runs: Sequence[Sequence[RunLocation]]) -> None:
         self._runs = runs

@@ -27,7 +27,9 @@ COUNT_PAUSES = 4
 
 
 class TopicCounts(NamedTuple):
-    """``is_exact`` is False if ``topics`` is an estimate, or if the counts are not up to date."""
+    """The numbers of a log's topics and purged messages. ``is_exact`` is False if ``topics`` is an estimate, or if the
+    counts are not up to date.
+    """
 
     topics: int
     purged_messages: int
@@ -44,7 +46,9 @@ def log_view(applier: Applier, store: StoredLog, index: TopicIndex) -> LogView:
 
 
 class TopicCatalog:
-    """Counting begins with the first call of `counts`, so it costs nothing on a node that nobody asks."""
+    """Lists and counts one log's topics. Counting begins with the first call of `counts`, so it costs nothing on a node
+    that nobody asks.
+    """
 
     def __init__(self, driver: Driver, store: StoredLog, index: TopicIndex, reads: DiskReads) -> None:
         self._driver = driver
@@ -61,7 +65,9 @@ class TopicCatalog:
         return log_view(self._driver.core.applier, self._store, self._index)
 
     async def page(self, *, after: str = "", filters: Sequence[str] | None = None, count: int) -> list[TopicStat]:
-        """See `list_topics`. Raises `Busy` and `CorruptEntry`."""
+        """The totals of the first ``count`` topics after the name ``after`` that match ``filters`` (`list_topics`).
+        Raises `Busy` and `CorruptEntry`.
+        """
         return await self._reads.run_steps(lambda: list_topics(self._view(), after=after, filters=filters, count=count))
 
     async def counts(self) -> TopicCounts:
@@ -94,7 +100,9 @@ class TopicCatalog:
         return await self._finish_count()
 
     async def _finish_count(self) -> bool:
-        """False if damage ended it. The indexer has that repaired, and ``log_info`` must work meanwhile."""
+        """Runs the count in progress to its end, and returns False if damage ended it. The indexer has that repaired,
+        and ``log_info`` must work meanwhile.
+        """
         try:
             while self._counting is not None:
                 if await self._reads.in_thread(partial(advance, self._counting)) is not None:

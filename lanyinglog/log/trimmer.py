@@ -90,7 +90,7 @@ class Trimmer:
 
     @property
     def first_seq(self) -> int:
-        """The oldest message that the log has. After a snapshot this may be later than the newest trim says."""
+        """The seq of the oldest message that the log has. After a snapshot it may be later than the last trim says."""
         return max(self._machine.log_start.first_seq, self.base.last_seq + 1)
 
     @property
@@ -206,7 +206,7 @@ class Trimmer:
             self.obstacle = None
 
     def step(self, goal: int, *, bytes_added: int) -> Trim | None:
-        """The next entries to remove, all before ``goal``, or None."""
+        """Applies the next entries before ``goal`` to the base, and returns the trim that removes them, or None."""
         base = self.base
         if self.damage is not None or goal <= base.applied + 1:
             return None

@@ -38,7 +38,9 @@ RowName = tuple[str, bytes]
 
 
 class NumberRow(NamedTuple):
-    """``seq`` is that of the applied row from which ``number`` was computed. The ``headers`` are packed."""
+    """A table row that holds a number, before or after an increment. ``seq`` is that of the applied row from which
+    ``number`` was computed. The ``headers`` are packed.
+    """
 
     number: int | None
     headers: bytes
@@ -59,7 +61,9 @@ class RoundSums:
         self._awaited: set[RowName] = set()
 
     def verdict(self, increments: Mapping[int, Increment]) -> Sums | Refusal | Literal[False]:
-        """False if the batch has to wait. Later ones then leave its rows alone, or those might never all be free."""
+        """Computes the sums of a batch's ``increments``, or its refusal. Returns False if the batch has to wait. Later
+        ones then leave its rows alone, or those might never all be free.
+        """
         names = [one.row for one in increments.values()]
         if all(name not in self._awaited and self._pending.count(name) == self._certain[name] for name in names):
             found = self._add(increments)
@@ -90,7 +94,9 @@ class RoundSums:
         return NumberRow(0, b"", 0)
 
     def note_queued(self, batch: BatchView, sums: Sums) -> None:
-        """Call it for each command that takes the number of ``batch``, before that joins the pending writes."""
+        """Lets later batches of this round build on ``sums``, if ``batch`` is sure to be stored. Call it for each
+        command that takes the number of ``batch``, before that joins the pending writes.
+        """
         machine, earlier = self._applier.machine, self._certain[batch.producer, batch.sender]
         if (
             self._pending.count((batch.producer,)) == earlier

@@ -64,7 +64,9 @@ class _IncrementedRow:
 
 
 class WriterTurns:
-    """The turns of one leader. ``arrived_at`` is when a batch came to the gate."""
+    """Decides on one leader when increments of a row wait for its other writers, and the reverse. ``arrived_at`` is
+    when a batch came to the gate.
+    """
 
     def __init__(self) -> None:
         self._rows = OrderedDict[RowName, _IncrementedRow]()
@@ -105,7 +107,9 @@ class WriterTurns:
             row.turn_began_at = now
 
     def holds_increments(self, names: Iterable[RowName], *, arrived_at: float, now: float) -> bool:
-        """A turn that began after the increments arrived does not hold them, so they wait `TURN_S_MAX` at most."""
+        """Whether increments of these rows have to wait for another writer's turn. A turn that began after they arrived
+        does not hold them, so they wait `TURN_S_MAX` at most.
+        """
         for name in names:
             row = self._rows.get(name)
             if row is not None and row.turn_began_at < arrived_at and row.turn_left_s(now):

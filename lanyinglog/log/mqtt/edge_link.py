@@ -34,7 +34,7 @@ class EdgeLink(UpdateLink):
         self._has_space = True
 
     def submit(self, update: Update, done: Done | None, now: float) -> None:
-        """See `SessionLog.submit`."""
+        """Queues ``update`` for the leader, or raises a definite error. `MqttLog.submit` lists the errors."""
         if isinstance(update, OpenSession) and not self.incarnation:
             raise NoLeader("this edge has no contact with a leader")
         if not self._has_space and needs_space(update):
@@ -47,7 +47,7 @@ class EdgeLink(UpdateLink):
         return MqttAttach(self._name, self._asked, not self.incarnation, self._reported, self._events, True)
 
     def receive(self, report: EdgeReport) -> None:
-        """Takes a report. `release` passes its results on. Raises `ProtocolError`."""
+        """Queues the results in a report of the leader, for `release` to pass on. Raises `ProtocolError`."""
         if not self._reported <= report.number <= self._answered + len(self.pending):
             raise ProtocolError(f"the leader reports update {report.number} of MQTT sessions after {self._reported}")
         self.incarnation, self._has_space = self._asked, report.has_space

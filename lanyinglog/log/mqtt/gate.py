@@ -58,7 +58,9 @@ class MqttGate:
                 )
 
     def _last_number(self, node: Sender, message: Forward, now: float) -> int | None:
-        """The last update that is queued or applied, or None if none may follow. It begins a new incarnation."""
+        """The number of the sender's last update that is queued or applied, or None if none may follow. For a node's
+        new incarnation, it queues the command that begins it.
+        """
         id, queued = message.incarnation, self._queued.get(node)
         if queued is not None and queued[0] == id and queued[2].result is None:
             return queued[1]

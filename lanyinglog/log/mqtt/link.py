@@ -123,7 +123,10 @@ class UpdateLink:
         return bool(self._unsent) and len(self._in_flight) < FORWARDS_IN_FLIGHT_MAX and self._leader[1] is not None
 
     def keep_time(self, term: int, leader: str | None, now: float) -> None:
-        """Call it in every step while there is an incarnation, and then `take`."""
+        """Runs the timers: repeats unanswered updates after an election or a silence, gives up an incarnation that has
+        not begun in time, and queues the noted positions. Call it in every step while there is an incarnation, and then
+        `take`.
+        """
         if (term, leader) != self._leader or now >= self._repeat_at:
             self._leader, self._repeat_at, self._heartbeat_at = (term, leader), math.inf, now
             self._unsent = deque(body for body, _ in self.pending)
@@ -178,7 +181,9 @@ class UpdateLink:
             self._calls.append((done, (outcome,)))
 
     def _note_progress(self, now: float) -> None:
-        """Call it after results."""
+        """Forgets the messages in flight that are answered, and restarts the timer for repetitions. Call it after
+        results.
+        """
         while self._in_flight and self._in_flight[0] <= self._answered:
             self._in_flight.popleft()
         self._repeat_at = now + REPEAT_TIMEOUTS * self.timeout_s if self.pending else math.inf
@@ -223,7 +228,9 @@ class MqttLink(UpdateLink):
         return self._sessions.nodes.get(self._node, 0)
 
     def applied(self, now: float) -> None:
-        """Takes the news of the state machine, after an entry that had some."""
+        """Turns the state machine's news into callbacks: results of updates, ended connections, and duties. Call it
+        after an entry that had news.
+        """
         sessions, answered = self._sessions, self._answered
         events, sessions.events, sessions.has_news = sessions.events, [], False
         for number, what in events:

@@ -43,31 +43,37 @@ CUT_OFF_TIMEOUTS = 4
 
 
 class SessionLog(ABC):
-    """What serves connections, at a node or an edge. `MqttLog` documents the abstract members."""
+    """The interface through which a node or an edge changes the sessions of its MQTT connections. `MqttLog` documents
+    the abstract members.
+    """
 
     _link: UpdateLink
 
     def listen(self, on_closed: Callable[[int, ClosedBy], None], on_reset: Callable[[], None]) -> None:
-        """``on_closed(epoch, why)`` reports that the log has ended one connection of this node, and ``on_reset()``
-        that it has ended all, including those that are being opened. They need no `CloseSession`.
+        """Sets the callbacks for connections that the log ends. ``on_closed(epoch, why)`` reports one connection of
+        this node, and ``on_reset()`` all, including those that are being opened. They need no `CloseSession`.
         """
         self._link.on_closed, self._link.on_reset = on_closed, on_reset
 
     def note_position(self, epoch: int, position: int) -> None:
-        """Has a position stored within a second, in one command with all others."""
+        """Has the position of the connection ``epoch`` in ``main`` stored within a second, in one command with all
+        others.
+        """
         self._link.note_position(epoch, position)
 
     def note_log_position(self, epoch: int, position: LogPosition) -> None:
-        """Like `note_position`, for a log other than ``main``."""
+        """Has the position of the connection ``epoch`` in a log other than ``main`` stored within a second."""
         self._link.note_log_position(epoch, position)
 
     def note_acknowledged(self, epoch: int, acknowledged: Acknowledged) -> None:
-        """Like `note_position`, for what is acknowledged beyond a position. It needs `ACKNOWLEDGED_SINCE`."""
+        """Has stored within a second what the connection ``epoch`` has acknowledged beyond its position. It needs
+        `ACKNOWLEDGED_SINCE`.
+        """
         self._link.note_acknowledged(epoch, acknowledged)
 
     @property
     def incarnation(self) -> int:
-        """That of this process, or 0."""
+        """The id of this process's incarnation, or 0 if it has none."""
         return self._link.incarnation
 
     @property

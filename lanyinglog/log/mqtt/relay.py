@@ -71,7 +71,9 @@ class EdgeRelay:
         return not unsent
 
     def _whole(self, event: EdgeEvent) -> EdgeEvent:
-        """A connection changes nothing while it waits for a result, so its session is still as that has left it."""
+        """Returns ``event`` with all subscriptions of its session filled in. A connection changes nothing while it
+        waits for a result, so its session is still as that has left it.
+        """
         table, what = self._sessions.table, event.what
         if isinstance(what, SessionResult) and what.session.epoch in table.by_epoch:
             return event._replace(what=what._replace(session=table.whole(what.session)))

@@ -32,7 +32,7 @@ def encode_forward(message: Forward) -> bytes:
 
 
 def decode_forward(content: bytes, incarnation: int) -> Forward:
-    """Raises `ProtocolError`."""
+    """Decodes the session updates that an edge has sent in its ``incarnation``. Raises `ProtocolError`."""
     try:
         answered, first, updates = codec.unpack_own(content)
         if type(answered) is not int or type(first) is not int or any(type(one) is not bytes for one in updates):
@@ -53,12 +53,12 @@ def encode_event(event: EdgeEvent) -> bytes:
 
 
 def encode_report(number: int, events: Sequence[bytes], *, has_space: bool) -> bytes:
-    """``events`` come from `encode_event`."""
+    """Encodes a report to an edge that its updates up to ``number`` are applied. ``events`` are from `encode_event`."""
     return codec.pack([number, has_space, events])
 
 
 def decode_report(content: bytes) -> EdgeReport:
-    """Raises `ProtocolError`."""
+    """Decodes the leader's report on an edge's updates. Raises `ProtocolError`."""
     try:
         number, has_space, events = codec.unpack_own(content)
         return EdgeReport(int(number), bool(has_space), [_event(*codec.unpack_own(one)) for one in events])

@@ -37,7 +37,9 @@ _TABLE_PREFIX = TABLE_PREFIX.encode()
 
 
 class MqttRouting:
-    """``check_space(now)`` raises `StorageFull` if this node, as the leader, must decline publishes."""
+    """Routes a node's session updates to the leader, and admits those of all nodes and edges while it leads.
+    ``check_space(now)`` raises `StorageFull` if this node, as the leader, must decline publishes.
+    """
 
     def __init__(
         self,
@@ -64,7 +66,9 @@ class MqttRouting:
         self._schedule_calls()
 
     def submit(self, update: Update, done: Done | None, now: float) -> None:
-        """See `MqttLog.submit`. A step is due afterwards."""
+        """Checks that the log could take ``update``, and sends it to the leader. `MqttLog.submit` lists the errors. A
+        step is due afterwards.
+        """
         if isinstance(update, SessionUpdate):
             if update.batch or update.subscribe:
                 self._require_space(now)
@@ -84,7 +88,9 @@ class MqttRouting:
             self._table_limits.check(changes, self._applier.machine.mqtt.owner_at(epoch), now)
 
     def _check_will(self, asked: OpenSession, now: float) -> None:
-        """A retained will is checked here, because nobody could be told that it was refused when it is due."""
+        """Raises `StorageFull` if the tables have no room for the session's retained will. It is checked here, because
+        nobody could be told that it was refused when it is due.
+        """
         if asked.will is not None and _TABLE_PREFIX in asked.will.batch:
             owner = asked.owner if is_owner(asked.owner) else ""
             self._table_limits.check(changes_in(parse_batch(asked.will.batch)), owner, now)
@@ -145,7 +151,9 @@ class MqttRouting:
                 replica.guard.flow_control.watch(sender, now)
 
     def receive_from_edge(self, relay: EdgeRelay, message: Forward, now: float) -> None:
-        """Takes an edge's message at the leader. A step is due afterwards."""
+        """Queues the updates of an edge's message at the leader, and sends the edge a report if one is due. A step is
+        due afterwards.
+        """
         had_space, relay.has_space = relay.has_space, self._has_space(now)
         if any(_TABLE_PREFIX in body for body in message.updates):
             message = replace(message, updates=tuple(self._within_tables(body, now) for body in message.updates))
@@ -183,7 +191,9 @@ class MqttRouting:
         return True
 
     def applied(self) -> None:
-        """Call it after each entry."""
+        """Passes an applied entry's results to this node's link, and schedules the reports to edges. Call it after each
+        entry.
+        """
         if not self._applier.machine.mqtt.has_news:
             return
         self.link.applied(self._replica.guard.now)

@@ -30,7 +30,7 @@ class ConditionalBatches:
         self._count = 0
 
     def add(self, batch: BatchView) -> None:
-        """Raises `Busy` if the user has its share."""
+        """Counts ``batch`` as unanswered for its producer and user. Raises `Busy` if the user has its share."""
         producer = self.producers.get(batch.producer) or _Producer(batch.owner)
         if why := self._limit.refusal(held=self._held[producer.owner], used=self._count, more=1):
             raise Busy(why)

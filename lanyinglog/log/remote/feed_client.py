@@ -281,7 +281,9 @@ class FeedClient:
                     feed_tasks.start_soon(self._leave_if_silent, link, silent.message)
 
     async def _dial_spare(self) -> None:
-        """It outlasts the feed, because a node that wakes from a pause may end its feeds."""
+        """Opens a spare link while the feed is silent. This task outlasts the feed, because a node that wakes from a
+        pause may end its feeds.
+        """
         with suppress(LanyingError):  # the next attempt reports why no node can be reached
             self._spare = await self._connect()
         self._spare_dialled.set()

@@ -214,7 +214,7 @@ class FeedEncoder:
         return BoundedPage.of_all(after=self.after, last=self.through, bytes_max=PAGE_BYTES_MAX)
 
     def push(self, page: Page) -> bytes:
-        """The frame for the filled `next_page`."""
+        """Encodes the filled `next_page` as a frame, and counts its messages as sent."""
         assert page.messages == page.through - self.after, "a feed has every message"
         if self.sends_columns:
             return self.pass_on(in_columns(self.after, page.items))
@@ -223,7 +223,7 @@ class FeedEncoder:
         return frame
 
     def pass_on(self, runs: FeedRuns) -> bytes:
-        """The frame for ``runs``, which are the follower's next."""
+        """Encodes ``runs``, which are the follower's next, as a frame, and counts them as sent."""
         assert self.after == runs.prev < runs.through <= self.through, "invariants 1 and 3"
         self.after = runs.through
         return to_frame(runs, self._request)

@@ -56,7 +56,9 @@ class FeedSender:
         self._idle.cancel()
 
     async def run(self) -> NoReturn:
-        """Raises `Unavailable` if the follower is silent, and any other `LanyingError` if the source can't go on."""
+        """Sends the feed until it fails. Raises `Unavailable` if the follower is silent, and any other `LanyingError`
+        if the source can't go on.
+        """
         error: LanyingError = Unavailable(f"it was silent for {self._silent_ticks_max * self._encoder.timeout_s:g} s")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_when_silent, nursery.cancel_scope)
@@ -69,14 +71,18 @@ class FeedSender:
         raise error
 
     async def _cancel_when_silent(self, scope: trio.CancelScope) -> None:
-        """Counts ticks, so that the follower is not blamed for a pause of this process."""
+        """Cancels ``scope`` once the follower has not pinged for too long. It counts ticks, so that the follower is not
+        blamed for a pause of this process.
+        """
         while self._silent_ticks <= self._silent_ticks_max:
             await trio.sleep(self._encoder.timeout_s)
             self._silent_ticks += 1
         scope.cancel()
 
     def _spend(self, page: Page) -> bool:
-        """Whether the link has room for ``page``. If not, the feed rests until the next ping."""
+        """Deducts ``page`` from the budget of a slow link, and returns whether that had room. If not, the feed rests
+        until the next ping.
+        """
         if self._budget_bytes is None:
             return True
         left = self._budget_bytes - page.bytes - PUSH_HEAD_BYTES - ITEM_HEAD_BYTES * len(page.items)

@@ -62,7 +62,7 @@ class _Tables:
         self.group_changes: RecentChanges[str] = RecentChanges()
 
     def put(self, table: str, rows: Sequence[FeedRow]) -> None:
-        """Ignores unknown tables, so that a later version can add some."""
+        """Applies changed ``rows`` to ``table``. It ignores unknown tables, so that a later version can add some."""
         if table == ACCESS:
             for key, row in rows:
                 self.access.put_row(key.encode(), row)
@@ -92,7 +92,8 @@ class _Tables:
 
 
 class FeedFollower:
-    """The log ``name``, with or without its ``messages``. ``now`` is monotonic seconds, and not negative.
+    """Keeps the state of the remote log ``name``, with or without its ``messages``, from the frames of a feed. ``now``
+    is monotonic seconds, and not negative.
 
     Send `follow` on each new connection, then `ping` regularly, and pass all frames to `receive`.
     """
@@ -166,7 +167,9 @@ class FeedFollower:
         return FeedPing(int(now * 1e6))
 
     def receive(self, message: WireMessage, now: float) -> None:
-        """Raises a `LanyingError` if the feed must end: the node's own, or `NoLeader` or `ProtocolError`."""
+        """Takes a frame of the feed: appends its runs, stages its rows, or commits its state. Raises a `LanyingError`
+        if the feed must end: the node's own, or `NoLeader` or `ProtocolError`.
+        """
         if isinstance(message, FeedRuns | Push) and self.is_following:
             self.ring.append(message)
             return
@@ -183,7 +186,9 @@ class FeedFollower:
             raise ProtocolError(f"{message.NAME} is malformed: {error!r:.200}") from error
 
     def _stage(self, rows: FeedRows) -> None:
-        """Decodes a whole table as it arrives, because it may be too large for one step. Changes are few, and wait."""
+        """Keeps ``rows`` until the next state commits them. A whole table is decoded as it arrives, because it may be
+        too large for one step. Changes are few, and wait.
+        """
         if rows.replaces:
             self._replaced.add(rows.table)
             self._replacement.adopt(rows.table, _Tables())

@@ -44,12 +44,12 @@ class _Queued(NamedTuple):
 
 
 def without_hint(error: Error) -> Error:
-    """A node's ``error``, as a client of this process may see it."""
+    """Returns a node's ``error`` without the leader's address, which a client of this process must not see."""
     return Error(error.code, error.outcome, error.message) if error.code == NotLeader.code else error
 
 
 class ForwardQueue:
-    """``now`` is seconds on the caller's monotonic clock."""
+    """The requests for the leader that are queued or unanswered. ``now`` is seconds on the caller's monotonic clock."""
 
     def __init__(self, *, unanswered_max: int, queued_max: int, queued_bytes_max: int) -> None:
         self._unanswered_max = unanswered_max

@@ -94,7 +94,9 @@ class LeaderLink:
         return self._failing_since is not None and trio.current_time() - self._failing_since >= down_s
 
     def submit(self, message: WireMessage, size: int, on_outcome: OnOutcome) -> None:
-        """See `ForwardQueue.add`."""
+        """Queues ``message`` for the leader, whose reply or error goes to ``on_outcome``. Raises `Busy` if the queue is
+        full.
+        """
         self.queue.add(message, size, trio.current_time(), on_outcome)
         self._is_wanted.set()
         self._work.unpark()
@@ -104,7 +106,9 @@ class LeaderLink:
         await self._progress.park()
 
     async def run(self) -> None:
-        """Runs until cancelled. All requests have their outcomes afterwards."""
+        """Keeps a connection to the leader and sends the queued requests, until cancelled. All requests have their
+        outcomes afterwards.
+        """
         try:
             await self._is_wanted.wait()
             await race(partial(keep_connected, self._attempt, self._recover), self._expire)

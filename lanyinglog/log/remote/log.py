@@ -25,7 +25,7 @@ class RemoteLog:
         self.proposer = RemoteProposer(reader, limits)
 
     async def run(self) -> None:
-        """Runs both halves until cancelled. `RemoteReader.wait_state` says when the log can be served."""
+        """Runs the reader and the proposer until cancelled. `RemoteReader.wait_state` says when the log is usable."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.reader.run)
             nursery.start_soon(self.proposer.run)
@@ -49,6 +49,6 @@ class RemoteLog:
         return replace(status, replica=replica, client="", leader_client=None)
 
     async def logs(self) -> dict[str, Any]:
-        """The operation ``logs``, without the addresses of nodes."""
+        """Lists the routes of the cluster's logs without the addresses of nodes, for the operation ``logs``."""
         routes = self.reader.routes
         return {"version": routes.version, "logs": [route.as_dict() | {"clients": {}} for route in routes]}

@@ -50,7 +50,8 @@ class _Lookup:
 
 
 class NodeLookups:
-    """The requests of the log that ``follower`` has. ``address`` returns the node to ask, and ``dial`` connects to it.
+    """Sends read requests about the log that ``follower`` has to a node, over one connection. ``address`` returns the
+    node to ask, and ``dial`` connects to it.
 
     The connection opens with the first request. The caller runs `run`.
     """
@@ -69,11 +70,15 @@ class NodeLookups:
         self._has_ended = False
 
     async def ask(self, what: str, **arguments: Any) -> dict[str, Any]:
-        """The result of the node's handler for ``what`` (`session.edges.peers`). Raises its error, or `NoLeader`."""
+        """Asks the node for ``what``, and returns the result of its handler (`session.edges.peers`). Raises its error,
+        or `NoLeader`.
+        """
         return dict((await self.reply(OperationReply, what, arguments)).answer)
 
     async def reply(self, expected: type[Reply], what: str, arguments: Mapping[str, Any]) -> Reply:
-        """Like `ask`, for a handler that replies with another frame."""
+        """Asks the node for ``what``, retries while it is unavailable, and returns its reply, a frame of the
+        ``expected`` type. Errors are as in `ask`.
+        """
         log, eras = self._follower, self._follower.lineage
         for attempt in range(1, ATTEMPTS_MAX + 1):
             await self._slots.acquire()

@@ -107,7 +107,7 @@ class RemoteMqttLog(SessionLog):
 
     # ------------------------------------------------------------------------------------------------------------ tasks
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Waits for the first MQTT client, and then keeps the link to the leader connected, until cancelled."""
         await self._is_wanted.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_time)
@@ -131,7 +131,9 @@ class RemoteMqttLog(SessionLog):
                 self._release()
 
     def _release(self) -> None:
-        """Passes results on. Without a feed they wait for nothing, because their clients are being disconnected."""
+        """Passes on the results of updates that the feed has caught up with. Without a feed they wait for nothing,
+        because their clients are being disconnected.
+        """
         link = self._link
         link.release(SEQ_MAX if self._reader.cut_off else self._reader.last_seq, trio.current_time())
         link.notify()

@@ -101,7 +101,9 @@ class NodeLink:
                 await trio.aclose_forcefully(stream)
 
     async def greet(self, credentials: PeerCredentials, log: str) -> None:
-        """The part of `open` that follows the connection and its TLS."""
+        """Sends the hello on an open connection, and waits for the node's welcome. Raises `UnsupportedVersion` if that
+        node has no feeds.
+        """
         self.patience = credentials.patience
         await self.send(Hello(client=credentials.name, log=log, proof=credentials.proof), 0)
         while not (received := await self.receive()):
@@ -118,7 +120,7 @@ class NodeLink:
         return self._last_request
 
     async def ask(self, message: WireMessage, *, within_s: float) -> WireMessage:
-        """The reply to ``message``, on a connection that nothing else uses. Raises a `LanyingError`."""
+        """Sends ``message`` and returns its reply, on a connection that nothing else uses. Raises a `LanyingError`."""
         request = self.new_request()
         with trio.move_on_after(within_s * self.patience):
             await self.send(message, request)
@@ -134,7 +136,9 @@ class NodeLink:
         await self.send_together([(message, request)])
 
     async def send_together(self, messages: Sequence[tuple[WireMessage, int]]) -> None:
-        """Like `send`, for several messages and their request ids, in one write."""
+        """Sends several messages with their request ids in one write. If this is cancelled in the middle, all later
+        calls raise.
+        """
         try:
             self._sending.acquire_nowait()  # on a busy event loop, a checkpoint would delay a ping by a whole pass
         except trio.WouldBlock:
@@ -191,7 +195,9 @@ class Silence:
         self._ticks, self._reads = 0, link.reads
 
     def count_tick(self, tick_s: float, *, is_reply_due: bool = True) -> int:
-        """Returns the number of silent ticks in a row. Raises `NoLeader` when that reaches the limit."""
+        """Counts a tick, and returns the number of silent ticks in a row. Raises `NoLeader` when that reaches the
+        limit.
+        """
         is_silent = is_reply_due and self._link.reads == self._reads
         self._ticks = self._ticks + 1 if is_silent else 0
         self._reads = self._link.reads

@@ -67,7 +67,9 @@ class _Outcome:
 
 
 class RemoteProposer:
-    """A `log.interfaces.WritableLog` for the log that ``reader`` follows. The caller runs `run`."""
+    """Forwards batches and requests to the leader of the log that ``reader`` follows, as a
+    `log.interfaces.WritableLog`. The caller runs `run`.
+    """
 
     def __init__(self, reader: RemoteReader, limits: Limits) -> None:
         self._reader = reader
@@ -101,7 +103,7 @@ class RemoteProposer:
 
     @property
     def is_down(self) -> bool:
-        """See `LeaderLink.is_down`."""
+        """Whether the link for batches has tried in vain to reach a leader for longer than an election takes."""
         return self._batches.is_down
 
     async def open_own_connection(self) -> NodeLink:
@@ -182,7 +184,9 @@ class RemoteProposer:
         return dict((await self.ask(request_for_caller(verb, arguments, self._reader.name), OperationReply)).answer)
 
     async def newest_seq(self) -> int:
-        """See `LogProposer.newest_seq`. Callers share a request, but only one that leaves after they have called."""
+        """Asks the leader for the log's newest seq, as a linearizable read. Callers share a request, but only one that
+        leaves after they have called. Raises `NotLeader` if there is no answer.
+        """
         self._check_open()
         outcome = self._next_newest = self._next_newest or _Outcome()
         if not self._is_asking_newest:
@@ -216,7 +220,9 @@ class RemoteProposer:
 
     # ------------------------------------------------------------------------------------------------------- admissions
     def record_admission(self, fingerprint: bytes, key: str, user: str, issued_at: int) -> None:
-        """See `TokenExchange.record_admission`."""
+        """Queues a report to the leader that this process has admitted a token before its ``iat``. Raises `Busy` if too
+        many are pending.
+        """
         admission = Admission(fingerprint, key, user, issued_at, self._reader.applied)
         if self._reader.level < WALL_TIME_SINCE or self._reader.access.has_admission(admission):
             return

@@ -47,7 +47,9 @@ from lanyinglog.wire.tables import RowsReply
 
 @dataclass(frozen=True, slots=True)
 class FeedStatistics:
-    """``node`` is the one that the feed comes from, or None without a feed. ``silent_s`` is the time since the state
+    """The state of one remote log's feed, for monitoring.
+
+    ``node`` is the one that the feed comes from, or None without a feed. ``silent_s`` is the time since the state
     was known to be that of a node with a leader, or None if it never was.
     """
 
@@ -69,7 +71,7 @@ class RemoteTables:
 
     @property
     def stored_sizes(self) -> Mapping[str, TableSize]:
-        """This process stores no table."""
+        """Always empty, because this process stores no table."""
         return {}
 
     def get_now(self, table: str, keys: Sequence[bytes]) -> RowPage | None:
@@ -176,7 +178,9 @@ class RemoteReader:
         return self._feed.nodes
 
     def servers_of(self, name: str) -> list[Address]:
-        """In ``main``: the client addresses of the log ``name``. None are known of a log that has no route."""
+        """The client addresses of the log ``name``, as the reader of ``main`` knows them. None are known of a log that
+        has no route.
+        """
         if (route := self.routes.get(name)) is None:
             return self.nodes if name == MAIN else []
         known = [address_in(self._log.view.clients.get(node)) for node in route.nodes]
@@ -217,7 +221,7 @@ class RemoteReader:
             self._in_step.pop(serve, None)
 
     def delivered(self, after: int) -> None:
-        """Only a node knows when a message was committed, so there is no latency to record."""
+        """Does nothing. Only a node knows when a message was committed, so there is no latency to record."""
 
     def _remembers(self, seq: int) -> bool:
         return seq >= self._log.first_seq and self._log.ring.tail.holds(seq) and not self.cut_off
@@ -244,7 +248,9 @@ class RemoteReader:
     async def read(
         self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
     ) -> Page:
-        """A page never goes beyond `last_seq`, even if the node that is asked has more."""
+        """Reads a page of messages after ``after``, from memory or else from a node. It never goes beyond `last_seq`,
+        even if that node has more.
+        """
         self._check_readable(after)
         if after >= self.last_seq:
             return Page((), after, 0, 0)
@@ -276,11 +282,13 @@ class RemoteReader:
             raise Trimmed(message, hint=str(first_seq))
 
     def frame_after(self, seq: int) -> FeedRuns | None:
-        """For a feed that is passed on: the frame that begins right after ``seq``, if the ring has one."""
+        """The frame that begins right after ``seq``, if the ring has one. It serves a feed that is passed on."""
         return self._log.ring.frame_after(seq)
 
     async def read_into(self, page: PageBuilder) -> Page:
-        """For a feed that is passed on: it reads only the ring, and raises `Trimmed` for older messages."""
+        """Fills ``page`` from the ring in memory, and raises `Trimmed` for older messages. It serves a feed that is
+        passed on.
+        """
         if not self._log.ring.tail.holds(page.through + 1):
             raise Trimmed(f"message {page.through + 1} is no longer in memory")
         self._log.ring.tail.read(page)
@@ -356,7 +364,9 @@ class RemoteReader:
 
     @property
     def announced_eras(self) -> Lineage:
-        """None while cut off, because the cluster may have been restored meanwhile."""
+        """The log's eras, for a welcome frame. There are none while it is cut off, because the cluster may have been
+        restored meanwhile.
+        """
         return () if self.cut_off else self._log.lineage
 
     @property
@@ -391,7 +401,9 @@ class RemoteReader:
     # ---------------------------------------------------------------------------------------------------- this process
     @property
     def cut_off(self) -> bool:
-        """True before the first state too."""
+        """Whether the feed has lacked contact with a leader for too long to serve readers. It is true before the first
+        state too.
+        """
         return self._log.is_cut_off(trio.current_time())
 
     @property

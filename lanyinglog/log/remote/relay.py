@@ -45,7 +45,9 @@ def is_abstract(path: Path) -> bool:
 
 
 class FeedRelay:
-    """Follows the cluster that has nodes at ``servers``. ``readers`` has the logs that it follows now."""
+    """Follows the cluster that has nodes at ``servers``, and passes its feeds on to child processes over a Unix socket.
+    ``readers`` has the logs that it follows now.
+    """
 
     def __init__(self, servers: Callable[[], Sequence[Address]], credentials: PeerCredentials) -> None:
         self._reader_of = partial(RemoteReader, credentials=credentials, ring_bytes_max=RELAY_RING_BYTES_MAX)

@@ -44,7 +44,9 @@ class Ring:
         self.tail = Tail(journal=self._frames, last_seq=after, has_limits=False)
 
     def append(self, frame: FeedRuns | Push) -> None:
-        """Raises `ProtocolError`, and changes nothing, unless ``frame`` has exactly the next messages, undamaged."""
+        """Adds the runs of ``frame``, and drops the oldest frames beyond the limit of memory. Raises `ProtocolError`,
+        and changes nothing, unless it has exactly the next messages, undamaged.
+        """
         first_seq = self.tail.last_seq + 1
         if frame.prev + 1 != first_seq:
             raise ProtocolError(f"a frame has the messages from {frame.prev + 1} on, but the next is {first_seq}")
@@ -71,7 +73,9 @@ class Ring:
         return frame if numbers and (frame := self._frames[numbers[0]][1].frame).prev == seq else None
 
     def runs_by_topic(self, *, after: int) -> RunsByTopic:
-        """As `Tail.runs_by_topic`, but the runs of a topic cost little until they are asked for."""
+        """The runs of all frames with messages after the seq ``after``, by topic. Unlike in `Tail.runs_by_topic`, those
+        of a topic cost little until they are asked for.
+        """
         return RunsByTopic([self._frames[number][1] for number in self._numbers_after(after)])
 
     def _numbers_after(self, seq: int) -> range:

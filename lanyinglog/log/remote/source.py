@@ -29,7 +29,9 @@ class GroupOptions(Protocol):
 
 
 class FeedSource(AppliedLogState, Protocol):
-    """See `log.reader.LogReader`. Only the last two members wait, and only `feed_sender` calls them."""
+    """The interface of a log from which a feed is sent. `log.reader.LogReader` documents its members. Only the last two
+    wait, and only `feed_sender` calls them.
+    """
 
     @property
     def applied(self) -> int: ...

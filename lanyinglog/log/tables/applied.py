@@ -56,7 +56,9 @@ class ScanQuery(NamedTuple):
         return store.table_scan(self.table, self.keys.prefixes, self.after, rows_max=self.limit, bytes_max=PAGE_BYTES)
 
     def among(self, changes: TableChanges) -> Iterable[bytes]:
-        """By binary search, because each wildcard filter of each MQTT client that connects is a scan."""
+        """Yields the keys in ``changes`` that this scan covers. It uses binary search, because each wildcard filter of
+        each MQTT client that connects is a scan.
+        """
         changed = changes.sorted_keys(self.table)
         first = bisect_right(changed, self.after)
         for prefix in self.keys.prefixes if changed else ():
@@ -91,14 +93,15 @@ class AppliedTables:
         return table in self.sizes or any(table in one.writers for one in self.unwritten.and_later())
 
     def read(self, query: GetQuery | ScanQuery) -> RowPage:
-        """Both steps at once."""
+        """Reads the rows of ``query`` from the disk, and overlays the unwritten changes, in one call."""
         return self.overlay(query, query.read(self._store), self.unwritten)
 
     def overlay(
         self, query: GetQuery | ScanQuery, stored: StoredRows, since: TableChanges, owner: bytes | None = None
     ) -> RowPage:
-        """The second step. ``since`` is what `unwritten` was before ``stored`` was read. With an ``owner``, the page
-        has only its rows."""
+        """Overlays the ``stored`` rows with all changes from ``since`` on, and returns the page. ``since`` is what
+        `unwritten` was before ``stored`` was read. With an ``owner``, the page has only its rows.
+        """
         is_cut = len(stored) >= query.limit or sum(len(key) + len(row) for key, row in stored) >= PAGE_BYTES
         end = stored[-1][0] if is_cut else None  # what the disk has after it is not known
         found: dict[bytes, bytes | None] = dict(stored)

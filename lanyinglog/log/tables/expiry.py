@@ -45,7 +45,7 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True)
 class ExpiryScan:
-    """The progress in one table."""
+    """The progress of the scan for expired rows in one table."""
 
     table: str
     limit: MaxAge | AgeOfRow
@@ -70,7 +70,9 @@ class ExpiryScan:
 
 
 class RowExpiry:
-    """It runs on followers too, so that a new leader knows how long it has had each row."""
+    """Deletes expired rows while this node leads. It runs on followers too, so that a new leader knows how long it has
+    had each row.
+    """
 
     def __init__(self, reader: LogReader, proposer: LogProposer, own_ages: Mapping[str, AgeOfRow]) -> None:
         self._reader, self._proposer, self._own_ages = reader, proposer, own_ages
@@ -81,7 +83,7 @@ class RowExpiry:
         self._problem: str | None = None
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Keeps track of the ages of rows, and gives each table's scan its turns, until cancelled."""
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._keep_time)
             while True:
@@ -126,7 +128,9 @@ class RowExpiry:
         await trio.sleep(kept / KEPT_ROWS_S)
 
     async def _expire_page(self, scan: ExpiryScan) -> int:
-        """Returns how many rows of the page stay. After an error, ``scan`` is as before."""
+        """Reads the next page of ``scan``, deletes its expired rows, and returns how many stay. After an error,
+        ``scan`` is as before.
+        """
         machine = self._reader.machine
         oldest = scan.oldest if scan.after and scan.oldest else (machine.last_seq + 1, machine.last_timestamp)
         page = await self._reader.tables.scan(scan.table, ALL_KEYS, after=scan.after.encode(), limit=PAGE_ROWS)

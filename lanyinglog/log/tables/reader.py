@@ -37,14 +37,16 @@ class TableReader:
 
     @property
     def stored_sizes(self) -> Mapping[str, TableSize]:
-        """`sizes` as of the last checkpoint, which needs no read."""
+        """The size of each table as of the last checkpoint. Unlike `sizes`, it needs no read."""
         return self._view.sizes
 
     def may_have_rows(self, table: str) -> bool:
         return self._view.may_have_rows(table)
 
     async def max_ages(self) -> dict[str, MaxAge]:
-        """By table. An earlier release let clients write any row there, so those that make no sense are left out."""
+        """The maximum age of each table that has one. An earlier release let clients write any row to `AGES_TABLE`, so
+        those that make no sense are left out.
+        """
         if not self.may_have_rows(AGES_TABLE):
             return {}
         page = await self.scan(AGES_TABLE, ALL_KEYS, after=b"", limit=TABLES_MAX)
@@ -52,12 +54,14 @@ class TableReader:
         return {row.key: MaxAge(int(row.value), row.seq) for row in valid}
 
     def get_now(self, table: str, keys: Sequence[bytes]) -> RowPage | None:
-        """Like `get`, but None if that would take long."""
+        """The first page of the rows of the sorted ``keys``, read in the event loop. None if they are too many for
+        that.
+        """
         self._disk.check_available()
         return self._view.read(GetQuery(table, keys)) if len(keys) <= INLINE_KEYS_MAX else None
 
     def scan_now(self, table: str, keys: KeySet, *, limit: int) -> RowPage:
-        """Like `scan`, for so few rows that the event loop may read them."""
+        """The first ``limit`` rows of ``keys``, read in the event loop. The caller keeps ``limit`` small."""
         self._disk.check_available()
         return self._view.read(ScanQuery(table, keys, b"", limit))
 
@@ -123,7 +127,9 @@ class TableReader:
         return tables, size
 
     async def listing(self, after: str | None = None) -> dict[str, Any]:
-        """The operation ``tables``: those with rows or a maximum age. All of them fit into one page."""
+        """Lists the tables that have rows or a maximum age, for the operation ``tables``. All of them fit into one
+        page.
+        """
         sizes = await self.sizes()
         ages = {name: {"max_age_s": age.seconds} for name, age in (await self.max_ages()).items()}
         names = sorted(name for name in {*sizes, *ages} - {AGES_TABLE} if name > (after or ""))
@@ -131,7 +137,7 @@ class TableReader:
         return {"rows": rows, "more": False}
 
     async def totals(self) -> dict[str, int]:
-        """The tables' part of the operation ``log_info``."""
+        """The number of tables, their rows and bytes, and the limit on those, for the operation ``log_info``."""
         sizes = (await self.sizes()).values()
         rows, size = sum(one.rows for one in sizes), sum(one.bytes for one in sizes)
         return {"tables": len(sizes), "table_rows": rows, "table_bytes": size, "max_table_bytes": TABLES_BYTES_MAX}

@@ -22,7 +22,7 @@ UNSEEN_JUMP_S_MAX = 86_400
 
 
 class RowAges:
-    """The ages as of the last `note`. ``now`` is monotonic seconds."""
+    """Gives lower bounds for the ages of rows, as of the last `note`. ``now`` is monotonic seconds."""
 
     def __init__(self, now: float) -> None:
         self._arrivals = Arrivals()
@@ -30,10 +30,10 @@ class RowAges:
         self._wall_ns = 0
 
     def note(self, last_seq: int, slowest_ns: int, now: float) -> None:
-        """Takes the end of the log, and `ClusterClock.slowest_ns`."""
+        """Brings the ages up to date, given the end of the log and `ClusterClock.slowest_ns`."""
         self._arrivals.mark(last_seq, now)
         self._now, self._wall_ns = now, slowest_ns if now >= self._trusted_at else 0
 
     def age_s(self, seq: int, timestamp: int) -> float:
-        """It is never larger for a later message."""
+        """A lower bound for the age of the row that message ``seq`` has put. It is never larger for a later message."""
         return max(self._arrivals.age_s(seq, self._now), (self._wall_ns - timestamp) / 1e9 - UNSEEN_JUMP_S_MAX)

@@ -19,7 +19,9 @@ from lanyinglog.raft.replica import Replica
 
 
 class TokenExchange:
-    """It calls ``hurry`` when `report` or `proposal` has new work."""
+    """Reports the tokens that this node has admitted early to the leader, and makes the leader's commands that record
+    them. It calls ``hurry`` when `report` or `proposal` has new work.
+    """
 
     def __init__(
         self,

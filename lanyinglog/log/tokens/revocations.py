@@ -87,7 +87,7 @@ class Upkeep:
 
 
 def _corrected(revocation: Revocation, wall: WallTime) -> tuple[int, bool] | None:
-    """The time that ``revocation`` needs, and whether that is final."""
+    """The time with which to correct ``revocation``, and whether that is final. None if it needs no correction now."""
     now_ns = wall.high_ns
     if revocation.times_ns[0] <= now_ns + SKEW_NS:
         return None

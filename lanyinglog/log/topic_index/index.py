@@ -70,7 +70,9 @@ def stored_runs(store: StoredLog, index: int) -> tuple[Sequence[RunLocation], in
 
 
 class TopicIndex:
-    """Opens the segments that ``store`` has. `step` blocks, and only one thread at a time may call it."""
+    """Builds, merges and drops the index segments of ``store``, beginning with those that it has. `step` blocks, and
+    only one thread at a time may call it.
+    """
 
     def __init__(self, store: StoredLog) -> None:
         self._store = store
@@ -113,8 +115,9 @@ class TopicIndex:
         return list(gaps_between(map(entries_of, self.segments), self._store.bounds()[0], self._store.applied()))
 
     def _open(self) -> None:
-        """Keeps the files that are whole and of this log. A crash during a merge can leave its result beside its
-        inputs, and then the result wins."""
+        """Opens the segment files that are whole and of this log, and removes all others. A crash during a merge can
+        leave its result beside its inputs, and then the result wins.
+        """
         found = [one for one in map(self._open_segment, self._files.names()) if one is not None]
         kept: list[IndexSegment] = []
         for segment in sorted(found, key=lambda one: (one.head.first_index, -one.head.last_index)):

@@ -23,7 +23,9 @@ _Query = tuple[weakref.ref[IndexSegment], tuple[str, ...], bool]
 
 
 class SearchCache:
-    """Any thread may use it. The search that was used least recently is evicted first."""
+    """Keeps searches of segments between the pages of their readers. Any thread may use it. The search that was used
+    least recently is evicted first.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -45,7 +47,9 @@ class SearchCache:
         return search if is_done and search.covers(new.start) else None
 
     def _take(self, query: _Query, new: Search) -> Search:
-        """An unfinished search leaves the cache, so that only one thread advances it."""
+        """Returns the most advanced kept search that covers the start of ``new``, or else ``new``. An unfinished one
+        leaves the cache, so that only one thread advances it.
+        """
         with self._lock:
             kept = self._by_query.get(query, ())
             if covering := [search for search in kept if search.covers(new.start)]:

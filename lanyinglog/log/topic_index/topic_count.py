@@ -49,7 +49,7 @@ class TopicSample:
 
 
 class LogCounts:
-    """The results of the last `update`."""
+    """Counts a log's topics and purged messages incrementally, and holds the results of the last `update`."""
 
     def __init__(self) -> None:
         self.topics = TopicSample()
