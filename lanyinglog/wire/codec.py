@@ -52,7 +52,7 @@ def to_frame(message: WireMessage, request: int) -> bytes:
 
 
 def to_parts(message: WireMessage, request: int) -> Sequence[bytes | memoryview]:
-    """Like `to_frame`, but in parts: everything before the body, and then the parts of the body."""
+    """Encodes ``message`` as a frame in uncopied parts: everything before the body, and then the parts of the body."""
     assert 0 <= request <= REQUEST_MAX
     assert message.SCOPE.allows(request), f"{message.NAME} as request {request}"
     body = message.body()

@@ -116,7 +116,9 @@ class Connection:
         return b"".join(self.send_in_parts(message, request))
 
     def send_in_parts(self, message: WireMessage, request: int) -> Sequence[bytes | memoryview]:
-        """Like `send`, but in uncopied parts. Raises `UnsupportedVersion` if the other side lacks the feature."""
+        """Encodes ``message`` as `send` does, but returns uncopied parts. Raises `UnsupportedVersion` if the other side
+        lacks the feature.
+        """
         state = self.state
         if state is not ConnectionState.OPEN or type(message) not in self._usually_sent:
             after = self._next_state(self.role, message, request)

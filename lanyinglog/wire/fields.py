@@ -62,7 +62,7 @@ COUNT_OR_NULL = Value(int, or_null=True)
 
 
 class Fields:
-    """The header of a frame. ``kind`` is the frame's name for error messages."""
+    """Validates and reads the fields of a frame's header. ``kind`` is the frame's name for error messages."""
 
     __slots__ = ("_header", "_kind")
 

@@ -65,7 +65,7 @@ def encode_frame_head(kind: int, request: int, header: dict[str, Any], body_byte
 
 
 def encode_packed_head(kind: int, request: int, packed: bytes, body_bytes: int) -> bytes:
-    """Like `encode_frame_head`, for a header that is already packed, with at most `HEADER_BYTES_MAX`."""
+    """Encodes a frame without its body, from a header that is already packed and has at most `HEADER_BYTES_MAX`."""
     size = len(packed)
     covered = _COVERED.pack(HEAD_BYTES - LENGTH_BYTES + size + body_bytes, kind, 0, size, request)
     return covered + _LENGTH.pack(_value(covered + packed)) + packed
@@ -168,7 +168,9 @@ class FrameDecoder:
             raise
 
     def _take_at_once(self) -> Frame | None:
-        """Fast path of `_take` for a frame that arrived whole. On any fault it leaves the diagnosis to `_take`."""
+        """Decodes the next frame in one go, if it arrived whole. Otherwise, and on any fault, it leaves that to
+        `_take`.
+        """
         data, at = self._chunks[0], self._at
         length, kind, flags, header_bytes, request, crc = _HEAD.unpack_from(data, at)
         body_at = at + HEAD_BYTES + header_bytes

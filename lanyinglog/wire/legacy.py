@@ -76,7 +76,9 @@ class Transferred(LegacyReply):
 
 
 class LegacyRequest(OperationRequest):
-    """The operation ``NAME``. By default each argument is a field of the header."""
+    """The request for the operation ``NAME`` in a frame of its own, for older nodes and clients. By default each
+    argument is a field of the header.
+    """
 
     FEATURE = None  # type: ignore[assignment]  # every version has these frames
     REPLY: ClassVar[type[LegacyReply]]
@@ -99,7 +101,7 @@ class LegacyRequest(OperationRequest):
 
 
 class Topics(LegacyRequest):
-    """``after`` is empty for the first page, not null."""
+    """Requests a page of topics. ``after`` is empty for the first page, not null."""
 
     KIND, NAME, REPLY, FIELDS = 7, "topics", TopicsReply, {"log": TEXT, "after": TEXT}
 
@@ -116,7 +118,9 @@ class LogInfo(LegacyRequest):
 
 
 class LogSet(LegacyRequest):
-    """The arguments are in ``changes``, because a limit that is left out stays and one that is null is lifted."""
+    """Changes a log's retention limits. The arguments are in ``changes``, because a limit that is left out stays and
+    one that is null is lifted.
+    """
 
     KIND, NAME, REPLY, FIELDS = 17, "log_set", LogInfoReply, {"log": TEXT, "changes": Value(dict)}
 

@@ -22,8 +22,9 @@ CONTENT_BYTES_MAX = 48 << 20
 
 @fixed(frozen=True, slots=True)
 class MqttAttach(WireMessage):
-    """The edge process ``name`` goes on with its ``incarnation``, of which it has had the results up to ``answered``
-    and ``events`` events. With ``begin`` the incarnation is new. That is never asked twice for the same one.
+    """Opens the request over which the edge process ``name`` sends the updates of its MQTT sessions. It goes on with
+    its ``incarnation``, of which it has had the results up to ``answered`` and ``events`` events. With ``begin`` the
+    incarnation is new. That is never asked twice for the same one.
 
     With ``partial`` it takes results that have only the subscriptions which changed. Earlier releases need all.
     """
@@ -57,32 +58,36 @@ class MqttPart(Checksummed):
 
 @fixed(frozen=True, slots=True)
 class MqttUpdates(MqttPart):
-    """Numbered updates (`log.mqtt.reports`). Without any it shows that the edge lives."""
+    """Carries an edge's numbered session updates to the leader (`log.mqtt.reports`). Without any it shows that the edge
+    lives.
+    """
 
     KIND, NAME = 41, "mqtt_updates"
 
 
 @fixed(frozen=True, slots=True)
 class MqttResults(MqttPart):
-    """A report of results (`log.mqtt.reports`)."""
+    """Carries the leader's report on the results of session updates to an edge (`log.mqtt.reports`)."""
 
     KIND, NAME = 100, "mqtt_results"
 
 
 def parts_of(content: bytes) -> Iterator[tuple[bytes, bool]]:
-    """The ``part`` and ``more`` of each frame."""
+    """Cuts ``content`` into parts that fit a frame, and yields each with whether more follow."""
     for at in range(0, len(content), PART_BYTES):
         yield content[at : at + PART_BYTES], at + PART_BYTES < len(content)
 
 
 class PartJoiner:
-    """The reverse of `parts_of`."""
+    """Joins the parts that `parts_of` has cut into their content."""
 
     def __init__(self) -> None:
         self._begun = bytearray()
 
     def add(self, message: MqttPart) -> bytes | None:
-        """The content, if ``message`` completes it. Raises `ProtocolError`."""
+        """Adds the part in ``message``, and returns the content if that completes it, or else None. Raises
+        `ProtocolError`.
+        """
         if not (self._begun or message.more):
             return message.part
         self._begun += message.part

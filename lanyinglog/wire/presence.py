@@ -87,7 +87,9 @@ class PresenceUpdate(Checksummed):
 
 @fixed(frozen=True, slots=True)
 class PresenceReport(Checksummed):
-    """From a process to the relay. ``patience`` is the factor for the time that the process may be silent."""
+    """Tells the relay of a process's users and watches. ``patience`` is the factor for the time that the process may be
+    silent.
+    """
 
     KIND, NAME, FEATURE, HAS_BODY = 43, "presence_report", "presence", True
     BODY = Body("rows", codec.pack, _read_rows)
@@ -98,7 +100,9 @@ class PresenceReport(Checksummed):
 
 @fixed(frozen=True, slots=True)
 class PresenceRelayed(Checksummed):
-    """From the relay to a process. ``problem`` says why all lists may lack users."""
+    """Tells a process of the users and watches that the relay has for it. ``problem`` says why all lists may lack
+    users.
+    """
 
     KIND, NAME, FEATURE, HAS_BODY = 97, "presence_relayed", "presence", True
     BODY = Body("rows", codec.pack, _read_rows)

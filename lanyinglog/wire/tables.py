@@ -94,7 +94,7 @@ class RowsScan(WireMessage):
 
 @fixed(frozen=True, slots=True)
 class RowsReply(Checksummed):
-    """A `RowPage`."""
+    """A page of a table's rows (`RowPage`), in reply to `RowsGet` or `RowsScan`."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 86, "rows", "tables", True, Body("rows", codec.pack, _read_rows)
     FIELDS: ClassVar = {"seq": COUNT, "after": ROW_KEY_OR_NULL}
