@@ -164,11 +164,13 @@ class HandshakeLimiter:
 
     @property
     def slots(self) -> int:
-        """The limit at present."""
+        """How many handshakes may be under way at present."""
         return min(self._most, self._files_max())
 
     def is_crowded(self) -> bool:
-        """Handshakes take turns, so the more are under way, the later each ends."""
+        """Whether at least `STARTS_PER_ROUND` handshakes are under way. They take turns, so the more there are, the
+        later each ends.
+        """
         return len(self._scopes) >= STARTS_PER_ROUND
 
     def is_full(self) -> bool:
@@ -183,7 +185,9 @@ class HandshakeLimiter:
 
     @contextmanager
     def slot(self, address: str = "") -> Iterator[None]:
-        """Wraps one peer's handshake. Raises `trio.TooSlowError` on timeout or eviction."""
+        """Holds a slot for one peer's handshake during the block, and evicts another at the limit. Raises
+        `trio.TooSlowError` on timeout or eviction.
+        """
         network, scopes = network_of(address), self._scopes
         while len(scopes) >= self.slots:
             busiest = scopes.busiest(network)

@@ -81,7 +81,9 @@ def names(nodes: Mapping[str, object] | set[str]) -> str:
 
 
 def parse_node_id(key: str, value: Any) -> str:
-    """A node's name: 1 to 32 of a-z, 0-9 and -, because it becomes part of paths and log lines."""
+    """Returns ``value`` if it is a valid name of a node, or raises `ConfigError`. A name is 1 to 32 of a-z, 0-9 and -,
+    because it becomes part of paths and log lines.
+    """
     if not isinstance(value, str) or not _NODE_ID.fullmatch(value):
         raise ConfigError(f"{key} must be 1 to 32 of a-z 0-9 -, not {value!r}")
     return value
@@ -103,7 +105,7 @@ def parse_address(key: str, value: Any, *, default_port: int | None = None) -> A
 
 
 def parse_listen_address(key: str, value: Any) -> Address:
-    """Like `parse_address`, but it also reads ``*:port``."""
+    """Reads an address to listen at: ``*:port``, or any that `parse_address` reads."""
     host, port = _split_address(str(value).strip())
     if host != ALL_HOSTS:
         return parse_address(key, value)
@@ -130,7 +132,7 @@ def _split_address(text: str) -> tuple[str, str]:
 
 
 def parse_addresses(key: str, value: Any, *, default_port: int | None = None) -> tuple[Address, ...]:
-    """``host:port[,host:port...]``, at least one."""
+    """Reads ``host:port[,host:port...]``, which must have at least one address."""
     parts = [part for part in str(value).split(",") if part.strip()]
     if not parts:
         raise ConfigError(f"{key} must be host:port[,host:port...], not {value!r}")

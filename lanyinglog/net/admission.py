@@ -89,7 +89,9 @@ class AdmissionQueue:
         return len(self._waiting)
 
     def submit(self, source: str, socket: Socket, decide: Callable[[bool], None]) -> None:
-        """Calls ``decide`` once, with whether the work may start. It must not raise."""
+        """Queues new work from ``source``, and calls ``decide`` once, now or later, with whether it may start.
+        ``decide`` must not raise.
+        """
         if self._starts and not self._rotation:
             self._starts -= 1
             if not self._starts:
@@ -102,7 +104,7 @@ class AdmissionQueue:
             self._refuse_oldest(self._waiting.busiest())
 
     async def wait(self, source: str, socket: Socket) -> bool:
-        """`submit` for a caller that has a task."""
+        """Queues new work from ``source``, waits for its turn, and returns whether it may start."""
         verdicts, decided = list[bool](), trio.Event()
 
         def decide(may_start: bool) -> None:

@@ -133,7 +133,9 @@ def _unanswered_s(host: str) -> float:
 
 
 async def _ask_in_thread(host: str) -> list[str]:
-    """The application may have used up the loop's executor and its default limiter, so a lookup needs neither."""
+    """Resolves ``host`` in a thread. The application may have used up the loop's executor and its default limiter, so
+    this needs neither.
+    """
     limiter = _lookups.get(None)
     if limiter is None:
         limiter = anyio.CapacityLimiter(LOOKUPS_MAX)
@@ -148,7 +150,9 @@ async def _ask_in_thread(host: str) -> list[str]:
 
 
 def _start_lookup(host: str) -> Future[list[str]]:
-    """Under asyncio, a thread of anyio would keep the process from exiting if the loop stops with a client open."""
+    """Starts resolving ``host`` in a daemon thread, and returns the future of its addresses. Under asyncio, a thread of
+    anyio would keep the process from exiting if the loop stops with a client open.
+    """
     answer: Future[list[str]] = Future()
     answer.set_running_or_notify_cancel()  # so that a caller's timeout does not cancel it
 

@@ -15,7 +15,9 @@ from lanyinglog.net.address import Address
 
 
 def check_url(url: str) -> bool:
-    """Raises `BadRequest` unless nobody can change the document on its way. Returns whether ``url`` is on loopback."""
+    """Raises `BadRequest` unless ``url`` is HTTPS, or HTTP on loopback, so that nobody can change the document on its
+    way. Returns whether it is on loopback.
+    """
     try:
         parts = urlsplit(url)
         is_local = Address(parts.hostname or "", parts.port or 0).is_loopback
@@ -34,7 +36,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 
 def download(url: str, *, bytes_max: int, timeout_s: float) -> bytes:
-    """The body of a 200 response. Raises `BadRequest` with the cause.
+    """Fetches ``url``, and returns the body of a 200 response. Raises `BadRequest` with the cause.
 
     It trusts the system's CAs or ``SSL_CERT_FILE``, obeys ``https_proxy``, and follows no redirect.
     """

@@ -36,7 +36,7 @@ class Drain:
 
     @property
     def is_closing(self) -> bool:
-        """Whether step 2 has begun."""
+        """Whether the web port has begun to close (step 2)."""
         return self._closing_since is not None
 
     async def run(self, drain_s: float) -> None:
@@ -49,7 +49,7 @@ class Drain:
             await self.close_port()
 
     def add(self, scope: trio.CancelScope, after_s: float) -> None:
-        """Until `remove`, ``scope`` is cancelled ``after_s`` into step 2."""
+        """Has ``scope`` cancelled ``after_s`` after the web port begins to close (step 2), unless `remove` is first."""
         if self._closing_since is not None:
             scope.deadline = min(scope.deadline, self._closing_since + after_s)
         self._scopes[scope] = after_s
@@ -59,7 +59,7 @@ class Drain:
 
     @contextmanager
     def ending(self, scope: trio.CancelScope, after_s: float) -> Iterator[None]:
-        """`add` while the block runs."""
+        """Has ``scope`` cancelled ``after_s`` after the web port begins to close, if the block still runs by then."""
         self.add(scope, after_s)
         try:
             yield

@@ -53,7 +53,9 @@ class InlinePoller:
         self._for_trio: select.epoll  # all descriptors, combined into one for trio to wait on
 
     async def attend(self, descriptor: int, step: Step) -> None:
-        """Like `attend_alone`, but ``step`` runs in the poller's task. It is not called after a cancellation."""
+        """Calls ``step`` in the poller's task whenever ``descriptor`` can be read, until it returns False or raises an
+        error. It is not called after a cancellation.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         self._for_trio.register(descriptor, select.EPOLLIN)
         self._inline.register(descriptor, select.POLLIN)

@@ -79,7 +79,9 @@ class _Backlog:
 
 
 class LoopBudget(trio.abc.Instrument):
-    """Applies to the tasks that start after `install`."""
+    """Limits the CPU time that each class of tasks gets of a pass of the event loop. It applies to the tasks that start
+    after `install`.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.thread_time) -> None:
         self.clock = clock
@@ -111,7 +113,7 @@ class LoopBudget(trio.abc.Instrument):
         self.usage.clear()
 
     def enqueue(self, task: Task, place: int) -> int:
-        """Returns the place of ``task`` in its queue, which is the last unless it has one."""
+        """Queues ``task`` for a later pass, and returns its place, which is the last unless it has one."""
         backlog = self.backlogs.get(task.name) or self.backlogs.setdefault(task.name, _Backlog())
         if not place:
             place, backlog.size = next(self._places), backlog.size + 1
@@ -127,7 +129,7 @@ class LoopBudget(trio.abc.Instrument):
             del self.backlogs[name]
 
     async def _keep_polling(self) -> None:
-        """trio takes waiting tasks for blocked, and would sleep."""
+        """Keeps the event loop running while tasks are queued. trio takes those for blocked, and would sleep."""
         while self.backlogs:
             await trio.lowlevel.cancel_shielded_checkpoint()
         self._is_polling = False
@@ -139,7 +141,7 @@ it was woken with."""
 
 
 class _ChargedCoroutine:
-    """Stands between trio and the coroutine of a task."""
+    """Wraps a task's coroutine: charges each step to its class, and defers the step if that has spent its share."""
 
     __slots__ = ("_budget", "_coroutine", "_place", "_result", "_task")
 

@@ -39,7 +39,7 @@ async def linger(stream: trio.abc.Stream, seconds: float = LINGER_S_MAX) -> None
 
 
 def why_broken(error: BaseException) -> str:
-    """`tls.context.why_broken`, extended to trio's timeout."""
+    """A readable reason for a failed connection. Unlike `tls.context.why_broken`, it knows trio's timeout."""
     return "it did not answer in time" if isinstance(error, trio.TooSlowError) else context.why_broken(error)
 
 
@@ -84,7 +84,9 @@ def source_of(stream: trio.abc.Stream) -> tuple[int, Callable[[bytes], bytes] | 
 
 
 def receiver_of(stream: trio.abc.ReceiveStream) -> Callable[[int], Awaitable[bytes | bytearray]]:
-    """``receive(bytes_max)`` for ``stream``, with the results and errors of ``receive_some``. One caller at a time."""
+    """Returns ``receive(bytes_max)`` for ``stream``, with the results and errors of ``receive_some``. One caller at a
+    time.
+    """
     return reader_of(stream.socket) if isinstance(stream, trio.SocketStream) else stream.receive_some
 
 
@@ -99,7 +101,9 @@ class Socket(Protocol):
 
 
 def reader_of(socket: Socket) -> Callable[[int], Awaitable[bytes]]:
-    """`receiver_of` for a socket."""
+    """Returns ``receive(bytes_max)`` for ``socket``, which waits until that is readable, and then reads. It has the
+    results and errors of ``receive_some``.
+    """
 
     async def receive(bytes_max: int) -> bytes:
         while True:

@@ -112,7 +112,7 @@ class WebSocket(Wrapper, trio.abc.HalfCloseableStream):
     # ----------------------------------------------------------------------------------------------------- receiving
     @property
     def source(self) -> tuple[int, Callable[[bytes], bytes]]:
-        """See `net.sockets.source_of`."""
+        """The socket's descriptor, and the function that unwraps a poller's reads of it (`net.sockets.source_of`)."""
         return self._socket.fileno(), self.unwrap
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
@@ -216,7 +216,9 @@ class WebSocket(Wrapper, trio.abc.HalfCloseableStream):
             self._control = self._control[self._write_now(self._control) :]
 
     def send_now(self, data: Part) -> int:
-        """See `net.writer.sender_of`."""
+        """Writes ``data`` as binary messages without blocking. Returns how many of its bytes count as sent, possibly 0
+        (`net.writer.sender_of`).
+        """
         if not self._is_free:
             return 0
         if self._takes_pieces(data):
@@ -244,13 +246,15 @@ class WebSocket(Wrapper, trio.abc.HalfCloseableStream):
         return not (self._writes or self._is_partly_sent or self._first or self._control or self._send_closed)
 
     def begin_send(self, data: bytes) -> Sending | None:
-        """See `Wrapper`."""
+        """The descriptor and the framed bytes to write for ``data``, or None if nothing can be sent now (`Wrapper`)."""
         if not self._is_free:
             return None
         return self._socket.fileno(), _shared_pieces(data) if self._takes_pieces(data) else _message(data)
 
     def end_send(self, data: Part, taken: int) -> int:
-        """See `Wrapper`."""
+        """Records that the kernel accepted ``taken`` framed bytes, and returns how many bytes of ``data`` count as sent
+        (`Wrapper`).
+        """
         if not taken:
             return 0
         if len(data) > WHOLE_BYTES_MAX and self._pieces_bytes_left:  # as `begin_send` has decided

@@ -63,7 +63,7 @@ class TlsSession:
 
     @property
     def encoded_certificate(self) -> bytes | None:
-        """The same in DER."""
+        """The peer's certificate in DER, or None if it has presented none."""
         return self._tls.getpeercert(binary_form=True)
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:

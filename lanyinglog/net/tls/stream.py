@@ -61,7 +61,7 @@ class TlsStream(Wrapper, trio.abc.Stream):
 
     @property
     def source(self) -> tuple[int, Callable[[bytes], bytes]]:
-        """See `sockets.source_of`."""
+        """The socket's descriptor, and the function that decrypts what a poller reads from it (`sockets.source_of`)."""
         return self._socket.fileno(), self._unwrap
 
     def _unwrap(self, arrived: bytes) -> bytes:
@@ -83,7 +83,9 @@ class TlsStream(Wrapper, trio.abc.Stream):
         return b""
 
     def send_now(self, *parts: Part) -> int:
-        """See `writer.sender_of`."""
+        """Encrypts ``parts``, and writes them without blocking. Returns how many bytes count as sent, possibly 0
+        (`writer.sender_of`).
+        """
         data = b"".join(parts)
         sending = self._begin(data)
         if sending is None:
@@ -95,7 +97,9 @@ class TlsStream(Wrapper, trio.abc.Stream):
         return self.end_send(data, taken)
 
     def begin_send(self, data: bytes) -> Sending | None:
-        """See `Wrapper`. It is only for little data, because a copy stays here until the next time."""
+        """Encrypts ``data``, and returns the descriptor and the bytes to write, or None if it can't be sent now
+        (`Wrapper`). It is only for little data, because a copy stays here until the next time.
+        """
         return self._begin(data) if len(data) <= RECORD_BYTES_MAX else None
 
     def _begin(self, data: bytes) -> Sending | None:
@@ -108,8 +112,8 @@ class TlsStream(Wrapper, trio.abc.Stream):
         return self._socket.fileno(), self._encrypted
 
     def end_send(self, data: bytes, taken: int) -> int:
-        """See `Wrapper`. Encryption can't be undone, so ``data`` counts as started even if the kernel
-        accepted nothing.
+        """Keeps the encrypted bytes after the first ``taken`` for `send_all`, and returns how many bytes of ``data``
+        count as sent. Encryption can't be undone, so ``data`` counts as started even if the kernel accepted nothing.
         """
         self._unsent, self._encrypted = self._encrypted[taken:], b""
         return 1 if self._unsent else len(data)

@@ -41,7 +41,9 @@ class _Verified(NamedTuple):
 def watch_trust(
     sock: trio.socket.SocketType, session: TlsSession, context: ssl.SSLContext, *, is_between_nodes: bool
 ) -> None:
-    """Watches a connection after its handshake, if it has a certificate, and ``context`` is that of a `Tls`."""
+    """Has a connection closed when its certificate is no longer trusted. Call it after the handshake. It does nothing
+    unless there is a certificate, and ``context`` is that of a `Tls`.
+    """
     if (origin := origin_of(context)) is None or not (certificate := session.encoded_certificate):
         return
     if origin.tls not in _watches:
@@ -53,7 +55,9 @@ def watch_trust(
 
 
 class _TrustWatch:
-    """It looks at its connections only when the CAs have changed, or a certificate may have expired."""
+    """Closes the connections of one `Tls` whose certificates are no longer trusted. It looks at them only when the CAs
+    have changed, or a certificate may have expired.
+    """
 
     def __init__(self, tls: Tls) -> None:
         self._tls, self._authorities = tls, frozenset[bytes]()
@@ -75,7 +79,9 @@ class _TrustWatch:
             del _watches[self._tls]
 
     async def _untrusted(self) -> list[tuple[trio.socket.SocketType, _Verified]]:
-        """`ssl` does not tell a certificate's chain, so those of intermediate CAs reconnect if any CA is removed."""
+        """Removes and returns the open connections whose certificate has expired, or whose CA is gone. `ssl` does not
+        tell a certificate's chain, so those of intermediate CAs reconnect if any CA is removed.
+        """
         found, trusted = [], self._authorities
         for number, (sock, one) in enumerate(list(self._open.items())):
             if number % CHECKED_AT_ONCE == 0:
