@@ -93,7 +93,7 @@ async def _for_each_log(service: LogService, duty: Callable[[LogRoute], Awaitabl
 
 
 class MqttDuties:
-    """The duties of one term of leadership."""
+    """Ends silent incarnations, runs the timers of sessions and publishes wills, during one term of leadership."""
 
     def __init__(self, service: LogService, lease: LeaderLease) -> None:
         self._mqtt, self._proposer, self._lease = service.mqtt, service.proposer, lease
@@ -167,7 +167,9 @@ class MqttDuties:
         return silent
 
     def _clock_ms(self, now: float) -> int:
-        """The session clock. The log's may be ahead of it, if entries of an earlier leader were applied late."""
+        """The present time on the session clock. The log's may be ahead of this node's, if entries of an earlier leader
+        were applied late, and then counts.
+        """
         self._clock_zero = min(self._clock_zero, now - self._mqtt.sessions.clock_ms / 1000)
         return int((now - self._clock_zero) * 1000)
 

@@ -36,7 +36,9 @@ _log = structlog.get_logger()
 
 
 class Forwarder:
-    """For one term of leadership. ``wait_duty`` returns when the outbox may have new messages."""
+    """Forwards the outbox's messages to their logs during one term of leadership. ``wait_duty`` returns when the outbox
+    may have new messages.
+    """
 
     def __init__(self, service: LogService, client: InternalClient, wait_duty: Callable[[], Awaitable[None]]) -> None:
         self._mqtt, self._reader, self._proposer = service.mqtt, service.reader, service.proposer

@@ -32,7 +32,9 @@ class Survivors:
         self._awaited: dict[int, tuple[int, float]] = {}  # by incarnation: a seq, and from when a message counts
 
     def duties(self, now: float) -> list[bytes]:
-        """The commands that record them. There are none unless two wills have had the same topic."""
+        """The commands that record which incarnations have been heard since the newest birth message. There are none
+        unless two wills have had the same topic.
+        """
         sessions, by_seq = self._mqtt.sessions, dict[int, list[int]]()
         births, known, self._awaited = sessions.wills.births, self._awaited, {}
         newest = births.last_seq, now + UNDER_WAY_TIMEOUTS * self._mqtt.election_timeout_s

@@ -28,14 +28,14 @@ _log = structlog.get_logger()
 
 
 class SharedGroups:
-    """For one term of leadership."""
+    """Creates and removes the groups of shared subscriptions in the other logs, during one term of leadership."""
 
     def __init__(self, service: LogService, client: InternalClient) -> None:
         self._service, self._client = service, client
         self._log_limiter = LogLimiter()
 
     async def run(self, route: LogRoute) -> None:
-        """Keeps the groups of one log until cancelled."""
+        """Keeps the groups of shared subscriptions in one log in step with those of ``main``, until cancelled."""
         placed: dict[str, int] | None = None  # each with the number of its group in main
         while True:
             await trio.sleep(CHECK_S)
@@ -59,7 +59,9 @@ class SharedGroups:
         }
 
     async def _find(self, route: LogRoute) -> dict[str, int]:
-        """The groups that earlier leaders have made."""
+        """Asks the log for the shared groups that earlier leaders have made, and returns each with the number of its
+        group in ``main``, or 0.
+        """
         rows = (await (await self._client.get()).log(route.name).ask("groups"))["rows"]
         await self._service.proposer.newest_seq()
         numbers = {name: group.number for name, group in self._wanted(route).items()}

@@ -16,7 +16,8 @@ from lanyinglog.format.results import Item
 
 
 class Acknowledgements:
-    """Those of ``log`` in its ``era``, which go on from the ``stored`` ones of earlier connections.
+    """Tracks which messages of ``log`` in its ``era`` a client has acknowledged, going on from the ``stored``
+    acknowledgements of earlier connections.
 
     ``scanned`` is always the seq up to which this connection has dealt with every message.
     """
@@ -38,7 +39,9 @@ class Acknowledgements:
         return next(iter(self.waiting)) - 1 if self.waiting else scanned
 
     def acknowledge(self, seq: int, scanned: int) -> Acknowledged | None:
-        """Returns what the session has to store besides its position. That is nothing while the order is kept."""
+        """Marks message ``seq`` as acknowledged, and returns what the session has to store besides its position. That
+        is nothing while the order is kept.
+        """
         if seq not in self.waiting:
             return None
         del self.waiting[seq]

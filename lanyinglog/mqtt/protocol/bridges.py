@@ -16,7 +16,9 @@ WINDOW_BRIDGE = 20
 
 
 def is_bridge(connect: ConnectPacket) -> bool:
-    """One of version 5, or without ``try_private``, is known only by its will."""
+    """Whether ``connect`` comes from a Mosquitto bridge. One of version 5, or without ``try_private``, is known only by
+    its will.
+    """
     return connect.try_private or (connect.will is not None and connect.will.topic == bridge_state(connect.client_id))
 
 

@@ -193,7 +193,7 @@ class PacketDecoder:
         return fields.properties(allowed) if self.version == V5 else {}
 
     def _reason(self, kind: PacketType, fields: FieldReader) -> tuple[int, Properties]:
-        """A reason code and properties, which may both be left out."""
+        """Reads a reason code and properties, which may both be left out."""
         if self.version != V5 or not fields.has_more:
             return 0, {}
         return fields.u8(), fields.properties(PROPERTIES[kind]) if fields.has_more else {}
@@ -307,7 +307,7 @@ def encode_packet(packet: Packet, version: int) -> bytes:
 
 
 def encode_ack(kind: PacketType, packet_id: int) -> bytes:
-    """A successful `AckPacket`, which is the same in both versions."""
+    """The bytes of a successful `AckPacket`, which are the same in both versions."""
     return bytes((kind << 4 | _FLAGS.get(kind, 0), 2, packet_id >> 8, packet_id & 0xFF))
 
 
@@ -323,7 +323,9 @@ def _reason_bytes(reason: int, properties: bytes) -> bytes:
 
 
 def _return_code(reason: int) -> int:
-    """3.1.1 has five failures. Of the others, those that a retry may cure are "unavailable"."""
+    """The CONNACK return code of 3.1.1 for ``reason``. That version has five failures. Of the others, those that a
+    retry may cure are "unavailable", and the rest "not authorized".
+    """
     is_temporary = reason in (ReasonCode.SERVER_BUSY, ReasonCode.QUOTA_EXCEEDED, ReasonCode.UNSPECIFIED_ERROR)
     default = _RETURN_CODES[ReasonCode.SERVER_UNAVAILABLE if is_temporary else ReasonCode.NOT_AUTHORIZED]
     return next((code for known, code in _RETURN_CODES.items() if known == reason), default)

@@ -99,7 +99,9 @@ class MqttState(Enum):
 
 
 class MqttConnection:
-    """One client, which has to send CONNECT by the time ``connect_by``. Times are seconds of a monotonic clock."""
+    """The protocol state of one client's connection. The client has to send CONNECT by the time ``connect_by``. Times
+    are seconds of a monotonic clock.
+    """
 
     def __init__(self, host: ConnectionHost, cache: MessageCache, *, connect_by: float) -> None:
         self.state = MqttState.NEW
@@ -179,7 +181,7 @@ class MqttConnection:
         self._run()
 
     def on_routes(self) -> None:
-        """Call it after the routes have changed."""
+        """Begins and ends the reading of other logs, as the routes now require. Call it after they have changed."""
         if self.state is MqttState.OPEN:
             self._follow_routes()
 
@@ -196,7 +198,9 @@ class MqttConnection:
         return self.other_logs
 
     def offer(self, page: Page | RowPage) -> None:
-        """Takes what `MainScan.next_read` has asked for, or new messages while `MainScan.is_following`."""
+        """Takes a page of messages or retained rows of ``main``, and sends what it can. The page is what
+        `MainScan.next_read` has asked for, or new messages while `MainScan.is_following`.
+        """
         assert self.outbound is not None and self.updates is not None
         if isinstance(page, Page):
             self.outbound.main.add_page(page)
@@ -287,7 +291,8 @@ class MqttConnection:
         self._is_stalled = True
 
     def _needs_newest(self, rooms: UserRooms, packet: Packet) -> bool:
-        """Whether ``packet`` might be refused only because this process has not seen that the user was added.
+        """Whether ``packet`` has to wait for the user's newest rooms. It might be refused only because this process has
+        not seen that the user was added.
 
         A SUBSCRIBE is checked when its turn comes, by which time a lagging process may have reached an earlier removal.
         """

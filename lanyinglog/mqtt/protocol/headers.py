@@ -43,7 +43,9 @@ subscription."""
 
 
 def key_and_headers(packet: PublishPacket, session: int | None) -> tuple[bytes | None, dict[str, str]]:
-    """What the log stores with the payload of ``packet``, which ``session`` published. Raises `PacketError`."""
+    """The key and headers that the log stores with the payload of ``packet``, which ``session`` published. Raises
+    `PacketError`.
+    """
     if packet.properties:
         key, headers = _of_properties(packet)
     else:

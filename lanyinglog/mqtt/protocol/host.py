@@ -94,7 +94,9 @@ class RoutedPublish:
 
 
 class ConnectionHost(Protocol):
-    """No method blocks. Only a result's callback, and `LogScan.pass_to`, may call back into the connection."""
+    """What an MQTT connection needs of its socket and of the log. No method blocks. Only a result's callback, and
+    `LogScan.pass_to`, may call back into the connection.
+    """
 
     counts: MqttCounts
 
@@ -139,10 +141,14 @@ class ConnectionHost(Protocol):
         """Submits ``update``, after the last update of the same client's earlier connection to this node."""
 
     def submit(self, update: SessionUpdate | CloseSession, done: OnResult | None) -> None:
-        """See `log.mqtt.log`. It may raise `LanyingError`."""
+        """Sends a session update to the log, and gives ``done`` its result (`log.mqtt.log`). It may raise
+        `LanyingError`.
+        """
 
     def publish(self, epoch: int, messages: Sequence[InboundMessage], done: OnResult) -> None:
-        """Like `submit` for an update that has only ``messages``. It raises nothing, and its result has no session."""
+        """Stores ``messages`` of the connection ``epoch``, and gives ``done`` the result. Unlike `submit` it raises
+        nothing, and its result has no session.
+        """
 
     def can_submit(self) -> bool:
         """Whether the log takes more messages. After False, the host calls `MqttConnection.proceed` when it does."""
@@ -165,7 +171,7 @@ class ConnectionHost(Protocol):
 
     # ------------------------------------------------------------------------------------------------------ other logs
     def routes(self) -> Routes:
-        """After a change, the host calls `MqttConnection.on_routes` soon."""
+        """The present routes of the cluster's logs. After a change, the host calls `MqttConnection.on_routes` soon."""
 
     def find_ends(self, routes: Sequence[LogRoute], done: OnEnds) -> None:
         """Later calls ``done`` with the end of each log by its id, which includes all that was stored before."""

@@ -108,7 +108,9 @@ class LogScan(ABC):
         self._through = self.scanned
 
     def skip_to(self, first_seq: int) -> range:
-        """Goes on at the log's first message, if retention has passed the scan. Returns the seqs that are gone."""
+        """Moves the scan to ``first_seq``, the log's first message, if retention has passed it. Returns the seqs that
+        are gone.
+        """
         gone = range(self.scanned + 1, first_seq)
         if gone:
             self.drop_backlog()
@@ -124,7 +126,7 @@ class LogScan(ABC):
     # --------------------------------------------------------------------------------------------------------- sending
     @abstractmethod
     def step(self) -> bool:
-        """Deals with the next message. Returns False if there is no more to do for now."""
+        """Sends or passes over the next message. Returns False if there is no more to do for now."""
 
     @abstractmethod
     def _send(self, message: OutboundMessage) -> bool:

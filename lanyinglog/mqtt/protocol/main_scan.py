@@ -19,7 +19,9 @@ from lanyinglog.mqtt.protocol.subscriptions import ActiveSubscription
 
 
 class MainScan(LogScan):
-    """Goes on from the session's position, and with the retained messages that the session is still owed."""
+    """The scan of ``main`` for one connection. It goes on from the session's position, and with the retained messages
+    that the session is still owed.
+    """
 
     def __init__(self, context: ScanContext) -> None:
         session = context.session
@@ -69,7 +71,7 @@ class MainScan(LogScan):
             self._barrier_seq = max(self._acks.waiting, default=0)
 
     def skip_to_first_subscription(self, last_seq: int) -> None:
-        """Spares the scan the messages that no subscription selects. ``last_seq`` is that of the log."""
+        """Moves the scan past the messages that no subscription selects. ``last_seq`` is that of the log."""
         first_start = last_seq
         for subscription, _ in self._subscriptions.plain:
             if subscription.until is not None and subscription.until <= self.scanned:
@@ -166,7 +168,9 @@ class MainScan(LogScan):
         return scans.current
 
     def _send(self, message: OutboundMessage) -> bool:
-        """The rule of selection. A subscription that has ended still selects the messages up to its ``until``."""
+        """Gives ``message`` to the window at the right QoS, if a subscription selects it. Returns False if it has to
+        wait. A subscription that has ended still selects the messages up to its ``until``.
+        """
         seq = message.seq
         resumed = None
         if self._window.resumed:
@@ -245,7 +249,7 @@ class MainScan(LogScan):
     # ------------------------------------------------------------------------------------------------- session updates
     @property
     def in_flight(self) -> int:
-        """All messages in the window, so that retained and shared ones are counted too."""
+        """The number of all messages in the window, so that retained and shared ones are counted too."""
         return self._window.in_flight
 
     @property

@@ -136,7 +136,9 @@ class PacketError(Exception):
         self.remedy, self.action, self.topic, self.is_routine = remedy, action, topic, is_routine
 
     def of(self, action: str, topic: str) -> PacketError:
-        """The same refusal, of this request. It has no traceback, which would keep the payload in memory."""
+        """Returns a copy of this refusal that names the request's ``action`` and ``topic``. It has no traceback, which
+        would keep the payload in memory.
+        """
         return PacketError(
             self.reason, self.message, remedy=self.remedy, action=action, topic=topic, is_routine=self.is_routine
         )

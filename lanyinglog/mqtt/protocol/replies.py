@@ -83,7 +83,9 @@ def refusal_of(error: LanyingError) -> PacketError:
 
 
 class Replier:
-    """Until CONNECT has been read, ``version`` is None. Nothing is sent after `fail` or `close`."""
+    """Sends one client its acknowledgements and refusals, and closes its connection. Until CONNECT has been read,
+    ``version`` is None. Nothing is sent after `fail` or `close`.
+    """
 
     def __init__(self, host: ConnectionHost) -> None:
         self.host = host
@@ -109,7 +111,9 @@ class Replier:
         return self._encode(AckPacket(kind, packet_id, reason, self.explain(refusal, unasked=False)))
 
     def _encode(self, packet: AckPacket | SubackPacket | ConnackPacket | DisconnectPacket) -> bytes:
-        """Drops the explanations, or else all, if the client takes no packet of that size (3.2.2.3.9)."""
+        """Encodes ``packet``. If the client takes no packet of that size, it drops the explanations, or else returns
+        nothing (3.2.2.3.9).
+        """
         encoded = encode_packet(packet, self.version or V311)
         if len(encoded) > self.packet_bytes_max:
             optional = (Property.REASON_STRING, Property.USER_PROPERTY)
@@ -159,6 +163,8 @@ class Replier:
 
 
 def _explanation(refusal: PacketError) -> Properties:
-    """Clients may treat control characters in a string as malformed (1.5.4)."""
+    """The Reason String property for ``refusal``: its message, shortened, with ``?`` for unprintable characters.
+    Clients may treat control characters in a string as malformed (1.5.4).
+    """
     text = "".join(one if one.isprintable() else "?" for one in refusal.message[:REASON_CHARS_MAX])
     return {Property.REASON_STRING: text}

@@ -30,7 +30,8 @@ class RetainedRead(NamedTuple):
 
 
 class RetainedScan:
-    """The rows that match ``patterns``, in the order of their keys, if they were written up to ``seq``.
+    """The progress of sending the retained rows that match ``patterns``, in the order of their keys, if they were
+    written up to ``seq``.
 
     A row that was written later is left out, because its message follows in the log. ``subscription`` is None for the
     rows whose QoS 2 delivery an earlier connection had begun.
@@ -114,7 +115,7 @@ class RetainedScans:
         return bool(self._unsent or self._unstored)
 
     def add(self, scans: Iterable[RetainedScan]) -> None:
-        """None of ``scans`` may have a lower seq than an earlier one."""
+        """Queues ``scans`` in the order of their seqs. None of them may have a lower seq than an earlier one."""
         for scan in sorted(scans, key=attrgetter("seq")):
             self._unsent["" if scan.subscription is None else scan.subscription.filter] = scan
 
@@ -149,14 +150,18 @@ class RetainedScans:
         return list(islice(due, self._together)) or [first]
 
     def next_read(self, scanned: int) -> RetainedRead | None:
-        """For `current`, whose seq the log's scan must have reached, and perhaps for the next ones."""
+        """The read of retained rows that is due, or None. It is for `current`, whose seq the log's scan must have
+        reached, and perhaps for the next ones.
+        """
         if not (scans := self._to_read(scanned)):
             return None
         keys = KeySet.of(prefix.encode() for scan in scans for prefix in scan.prefixes)
         return RetainedRead(keys, scans[0].read_after or "", scans[-1].seq)
 
     def offer(self, page: RowPage, scanned: int) -> None:
-        """Takes what `next_read` has asked for."""
+        """Hands the rows that `next_read` has asked for to their scans. An incomplete page for several scans is
+        dropped, and fewer share the next read.
+        """
         scans = self._to_read(scanned)
         if page.after is not None and len(scans) > 1:  # the first may have none of these rows
             self._together = max(1, len(scans) // 4)
@@ -168,7 +173,9 @@ class RetainedScans:
 
     # ------------------------------------------------------------------------------------------------- session updates
     def changes(self) -> list[tuple[str, int, str | None]]:
-        """The ``retained_sent`` of the next update."""
+        """The filter, seq and progress of each scan that has moved since it was stored, for the ``retained_sent`` of
+        the next update.
+        """
         if not self._is_persistent:
             return []
         begun = list(self._unstored.items())

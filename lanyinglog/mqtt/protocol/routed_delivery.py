@@ -79,7 +79,7 @@ class LogDelivery(LogScan):
             self._skip_to_first_subscription()
 
     def _skip_to_first_subscription(self) -> None:
-        """Spares the scan the messages that no subscription selects."""
+        """Moves the scan past the messages that no subscription selects."""
         starts = []
         for subscription, _ in self._touching.values():
             start = self._starts.get(subscription.filter, 0)
@@ -142,7 +142,9 @@ class LogDelivery(LogScan):
         return True
 
     def _send(self, message: OutboundMessage) -> bool:
-        """The rule of selection. Unlike that of `MainScan`, it has no QoS 2, and nothing after an UNSUBSCRIBE."""
+        """Gives ``message`` to the window, if a subscription selects it. Returns False if it has to wait. Unlike in
+        `MainScan`, there is no QoS 2, and nothing after an UNSUBSCRIBE.
+        """
         seq = message.seq
         is_own = message.sender == self._sender
         is_from_before_connect = seq <= self._connected_seq
@@ -203,7 +205,8 @@ class _PlannedStarts(NamedTuple):
 
 
 class RoutedDeliveries:
-    """The other logs of the connection that ``opened`` its session. It is the `OtherLogs` of ``outbound``.
+    """Keeps a scan for each log other than ``main`` that the subscriptions of one connection touch. It is the
+    `OtherLogs` of ``outbound``.
 
     ``by_id`` has the logs that the subscriptions touch. Each change of those makes a new dictionary.
     """
@@ -275,7 +278,9 @@ class RoutedDeliveries:
         return LogDelivery(self._outbound, route, stored, self._connected_ns)
 
     def plan_starts(self, granted: Sequence[NewSubscription]) -> list[LogPosition]:
-        """What a SUBSCRIBE has to store of other logs. The scans must be paused."""
+        """Plans where the ``granted`` filters begin in the other logs, and returns the positions that their SUBSCRIBE
+        has to store. The scans must be paused.
+        """
         for route, (end, filters) in self.new_filters.take_starts(granted).items():
             delivery = self.by_id.get(route.id)
             if delivery is None:
@@ -295,7 +300,7 @@ class RoutedDeliveries:
         return [delivery.stored() for delivery in self.by_id.values()]
 
     def acknowledged(self) -> list[Acknowledged]:
-        """The acknowledgements beyond those positions, which the end of the connection has to store too."""
+        """The acknowledgements beyond `positions`, which the end of the connection has to store too."""
         return [beyond for delivery in self.by_id.values() for beyond in delivery.acknowledged()]
 
     def release(self) -> None:

@@ -21,7 +21,9 @@ from lanyinglog.mqtt.protocol.subscriptions import allowed_filter
 
 
 class NewFilters:
-    """For one SUBSCRIBE at a time: `has_ends`, then `limited` for each filter, and then `take_starts`."""
+    """Finds where the new filters of a SUBSCRIBE begin in the other logs, and which QoS they get. It serves one
+    SUBSCRIBE at a time: call `has_ends`, then `limited` for each filter, and then `take_starts`.
+    """
 
     def __init__(self, host: ConnectionHost, outbound: Outbound, rights: Rights) -> None:
         self.routes = NO_ROUTES

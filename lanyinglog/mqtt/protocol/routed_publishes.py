@@ -50,7 +50,8 @@ def refusal_of_outbox(message: InboundMessage, qos: int, log: str, level: int) -
 
 
 class RoutedPublishes:
-    """It calls ``fail`` if the connection has to end, and ``on_result`` after results.
+    """Tracks one connection's messages for other logs, and sends their PUBACKs in order. It calls ``fail`` if the
+    connection has to end, and ``on_result`` after results.
 
     The host stores nothing more of it once it ``has_failed``, because that would leave a gap in the client's messages.
     """
@@ -94,7 +95,9 @@ class RoutedPublishes:
         self._replies.append(reply)
 
     def settle(self, publish: RoutedPublish, error: LanyingError | None) -> None:
-        """Takes the result of ``publish``. The host calls `proceed` after the results of a batch."""
+        """Prepares the PUBACK for the result of ``publish``, or fails the connection if the client can't be told of
+        ``error``. The host calls `proceed` after the results of a batch.
+        """
         self._unstored, self.bytes = self._unstored - 1, self.bytes - publish.message.size
         if error is None:
             publish.reply = encode_ack(PacketType.PUBACK, publish.packet_id)

@@ -118,7 +118,9 @@ class MessageTransfer:
 
 
 class SendWindow:
-    """The window of one connection. It goes on with the unfinished QoS 2 deliveries of ``session``."""
+    """Sends one connection's messages within its client's limits, and tracks those in flight. It goes on with the
+    unfinished QoS 2 deliveries of ``session``.
+    """
 
     def __init__(
         self,
@@ -257,7 +259,7 @@ class SendWindow:
 
     @property
     def has_room(self) -> bool:
-        """Whether `send_shared` may be called."""
+        """Whether the window and the socket have room for another message, so that `send_shared` may be called."""
         is_full = self.in_flight >= self._in_flight_max or len(self._transfers) >= PACKET_IDS_MAX
         if is_full or self.is_closed:
             return False

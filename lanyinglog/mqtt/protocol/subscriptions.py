@@ -50,7 +50,9 @@ def allowed_filter(name: str, rights: Rights) -> AllowedFilter:
 
 
 def _possible_filter(name: str, rights: Rights) -> AllowedFilter:
-    """Like `allowed_filter`, for a user who is in every room with every role."""
+    """Translates and authorizes the MQTT filter ``name`` as `allowed_filter` does, but as if the user were in every
+    room with every role.
+    """
     if rights.rooms is not None and (found := log_filter(name)).share is None:
         patterns = tuple(one for one in found.patterns if rights.may_see(one) or _is_of_room(one, rights))
         if found.pattern in patterns:
@@ -73,7 +75,9 @@ _Key = tuple[str, int | None]
 
 
 class ChangedSubscriptions(NamedTuple):
-    """Those of `SubscriptionSet.plain` that have not ended. One that was replaced is in both."""
+    """The subscriptions that a change has removed and added, among those of `SubscriptionSet.plain` that have not
+    ended. One that was replaced is in both.
+    """
 
     removed: list[ActiveSubscription]
     added: list[ActiveSubscription]
@@ -107,7 +111,7 @@ class SubscriptionSet:
 
     @property
     def plain(self) -> Iterable[ActiveSubscription]:
-        """Those that are not shared, including the ended ones."""
+        """The subscriptions that are not shared, including the ended ones."""
         return self._plain.values()
 
     def change(self, names: Iterable[str], stored: Sequence[StoredSubscription], position: int) -> ChangedSubscriptions:
@@ -168,13 +172,15 @@ class SubscriptionSet:
         return self._in_rooms[key]
 
     def _allows(self, key: _Key, topic: str) -> bool:
-        """For a ``topic`` that one of the subscription's patterns matches."""
+        """Whether the user's rooms allow ``topic`` for the subscription ``key``. One of its patterns must match that
+        topic.
+        """
         allowed = self._allowed_patterns(key)
         return allowed == self._plain[key].patterns or any(covers(one, topic) for one in allowed)
 
     @property
     def work(self) -> int:
-        """That of all look-ups so far. One is costly if thousands of filters match its topic."""
+        """The work of all look-ups so far. One is costly if thousands of filters match its topic."""
         return self._index.work
 
     @property
@@ -206,11 +212,11 @@ class SubscriptionSet:
         return [one.filter for one in self.of_topic(topic)] or [one.stored.filter for one in self.shared.values()]
 
     def has_filter_for(self, topic: str) -> bool:
-        """Whether `of_topic` may find any, whatever the user's rooms become."""
+        """Whether the filter of any unshared subscription matches ``topic``, whatever the user's rooms become."""
         return bool(self._index.among((topic,)))
 
     def of_topic(self, topic: str) -> Sequence[StoredSubscription]:
-        """Those of `allowed` whose filter matches ``topic``, whatever seqs they select. The oldest is first."""
+        """The `allowed` subscriptions whose filter matches ``topic``, whatever seqs they select, the oldest first."""
         if has_rooms := self._rights.rooms is not None:
             self._follow_rooms()
         if topic != self._topic:

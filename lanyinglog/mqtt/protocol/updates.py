@@ -95,7 +95,8 @@ class _PlannedUpdate(NamedTuple):
 
 
 class UpdateQueue:
-    """The requests of one connection. It calls ``fail`` if that has to end, and ``on_result`` after each result.
+    """Queues the requests of one connection, submits them as session updates, and answers them. It calls ``fail`` if
+    the connection has to end, and ``on_result`` after each result.
 
     ``other_logs`` returns the deliveries from other logs by the current routes, or None if there never were any.
     ``unanswered`` has the packet ids of QoS 2 that count towards the Receive Maximum.
@@ -267,7 +268,9 @@ class UpdateQueue:
         return in_outbox(message, route) if self._routed_publishes().admit_to_outbox(message, route) else None
 
     def _publish(self) -> _PlannedUpdate | None:
-        """None while the first message waits for earlier ones in other logs."""
+        """Plans the update for the PUBLISH and PUBREL requests at the head of the queue. Returns None while the first
+        message waits for earlier ones in other logs.
+        """
         if routes := self._host.routes():
             self._route(routes)
         messages: list[InboundMessage] = []
@@ -321,7 +324,9 @@ class UpdateQueue:
         return packets
 
     def _subscribe(self, packets: Sequence[SubscribePacket]) -> _PlannedUpdate | None:
-        """None while it waits for the ends of other logs, which are too old for packets that come meanwhile."""
+        """Plans the update for these SUBSCRIBE ``packets``, and pauses the scans. Returns None while it waits for the
+        ends of other logs, which are too old for packets that come meanwhile.
+        """
         others, self._awaiting_ends = self._other_logs(), len(packets)
         requests = (request for packet in packets for request in packet.requests)
         if others is not None and not others.new_filters.has_ends(requests, self._after_result):

@@ -87,7 +87,9 @@ class _Refusal:
 
 
 class RecentRefusals:
-    """Those of the process ``node``. ``keys`` returns the log's keys, from which the remedies are made."""
+    """Keeps, logs and lists the recent refusals of MQTT clients in the process ``node``. ``keys`` returns the log's
+    keys, from which the remedies are made.
+    """
 
     def __init__(self, node: str, keys: Callable[[], Mapping[str, Key]]) -> None:
         self._node, self._keys = node, keys
@@ -161,7 +163,9 @@ class RecentRefusals:
         self.note(client, refusal.of("will", mqtt_topic(topic) or topic))
 
     def _noisiest(self) -> _Path:
-        """Among equals it is the client that was refused the longest ago."""
+        """The client that has the most rows, chosen by owner, network, host, user name and client id in turn. Among
+        equals it is the one that was refused the longest ago.
+        """
         paths = list(self._clients)
         for level in range(len(paths[0])):
             rows: dict[str | None, int] = {}

@@ -54,7 +54,9 @@ _OPTIONS = {"publish": "--publish", "subscribe": "--subscribe", "groups": "--gro
 
 
 def remedy_for(row: Mapping[str, Any], keys: Mapping[str, Key]) -> str:
-    """``row`` has a ``remedy`` already if the refusal has brought its own."""
+    """The advice for the administrator on the refusal ``row``. That has a ``remedy`` already if the refusal has brought
+    its own.
+    """
     remedy: str = row["remedy"] or _BY_REASON.get(row["reason"], _OTHERWISE)
     if row["reason"] == "not_authorized" and row["topic"] and (key := keys.get(row["key"])) is not None:
         granting = _granting(row, key)
@@ -145,6 +147,8 @@ def _is_in_a_room(rights: Rights, kind: str, asked: str) -> bool:
 
 
 def _for_any_user(right: str, user: str) -> str:
-    """With the user's own name, the right would let all users of the key at this user's topics."""
+    """Returns ``right`` with the placeholder for users in place of the name of ``user``. With the user's own name, it
+    would let all users of the key at this user's topics.
+    """
     own = topic_token(user) if user else None
     return ".".join(USER if token == own else token for token in right.split("."))

@@ -22,7 +22,9 @@ from lanyinglog.text.escaping import command
 
 
 def needs_password_check(connect: ConnectPacket, reader: ReadableLog, *, is_open: bool) -> bool:
-    """An open port ignores a login that does not exist, such as the factory setting of a device."""
+    """Whether the password in ``connect`` has to be checked as that of a login, which a token need not be. An open port
+    ignores a login that does not exist, such as the factory setting of a device.
+    """
     if not connect.user_name or connect.password is None or is_token(connect.password):
         return False
     if is_open:
@@ -47,8 +49,11 @@ def login_refusal(error: LanyingError) -> PacketError:
 def grant_for(
     connect: ConnectPacket, login: Login | None, client: ClientInfo, authenticator: Authenticator, *, is_open: bool
 ) -> ClientGrant:
-    """``login`` is the result of the password's check, if it needed one. With ``is_open``, a client needs no
-    credential. Raises `BadToken`, `Busy` or `NoLeader`."""
+    """Authenticates the client, and returns the owner of its sessions, its rights and its quota.
+
+    ``login`` is the result of the password's check, if it needed one. With ``is_open``, a client needs no credential.
+    Raises `BadToken`, `Busy` or `NoLeader`.
+    """
     if login is None:
         rights = _rights(connect, client.certificate, authenticator, is_open=is_open).at(client.network)
     else:

@@ -87,7 +87,7 @@ class ServedMqttClient:
 
     # -------------------------------------------------------------------------------------------------------- its task
     async def serve(self) -> None:
-        """Returns when the socket is closed and the connection has ended."""
+        """Serves the client, and returns when the socket is closed and the connection has ended."""
         self._info.end = self._on_evicted
         self._server.registry.add(self._info)
         try:
@@ -109,7 +109,9 @@ class ServedMqttClient:
         self._break_cycles()
 
     def _break_cycles(self) -> None:
-        """Lets reference counting free the ended connection. The collector may never see it (`process.gc_tuning`)."""
+        """Breaks the reference cycles of the ended connection, so that reference counting frees it. The collector may
+        never see it (`process.gc_tuning`).
+        """
         self._info.release()
         self._transport.release()
         self.connection.release()
@@ -193,7 +195,9 @@ class ServedMqttClient:
 
     # ------------------------------------------------------------------------------------------------------- callbacks
     def _guarded(self, call: Callable[..., None], *arguments: Any) -> None:
-        """A bug must end this connection only, and not the poller or the log that has called."""
+        """Runs ``call``, and ends this connection if it raises. A bug must not end the poller or the log that has
+        called.
+        """
         try:
             call(*arguments)
         except Exception as error:
@@ -327,7 +331,7 @@ class ServedMqttClient:
 
     @property
     def cursors(self) -> list[SessionCursor]:
-        """One for each log that it reads."""
+        """The client's cursors, one for each log that it reads."""
         if self.cursor is None:
             return []
         return [self.cursor, *(self._other_cursors or ())]

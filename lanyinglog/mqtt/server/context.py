@@ -38,7 +38,9 @@ class SessionHolder(Protocol):
 
 @dataclass(slots=True)
 class MqttContext:
-    """``by_name`` has the newest connection of each owner and client id. ``wait_capacity`` takes a callback."""
+    """The state that all MQTT connections of a process share. ``by_name`` has the newest connection of each owner and
+    client id. ``wait_capacity`` takes a callback.
+    """
 
     server: ServerContext
     log: SessionLog

@@ -31,7 +31,8 @@ DELIVERED_MAX = 2_048
 
 
 class SessionCursor(LogCursor):
-    """Feeds ``scan`` through ``offer``. It calls ``wake`` when `step` has work again. Neither may raise.
+    """Reads the log for one connection's ``scan``, and passes the pages to ``offer``. It calls ``wake`` when `step` has
+    work again. Neither may raise.
 
     It offers a page only when the user's ``rooms`` are as new as that. ``scan`` then decides what they allow.
     """
@@ -114,7 +115,9 @@ class SessionCursor(LogCursor):
         self._wake()
 
     def leave(self) -> None:
-        """See `ConnectionHost.leave_log`."""
+        """Stops waiting in the notifier, and moves the scan to the last seq that was scanned there
+        (`ConnectionHost.leave_log`).
+        """
         if self.is_waiting:
             self.is_waiting = False
             self._notifier.discard(self)
@@ -146,7 +149,7 @@ class SessionCursor(LogCursor):
 
     @property
     def late_s(self) -> float:
-        """See `ServedSubscription.late_s`."""
+        """How long messages that were read have waited for the client, or 0 if that is at most `LATE_S`."""
         waited_s = trio.current_time() - self._offered_at if self._scan.has_backlog else 0.0
         return waited_s if waited_s > LATE_S else 0.0
 

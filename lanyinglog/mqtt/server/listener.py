@@ -99,7 +99,9 @@ class MqttListener:
                 await self.server.stop()
 
     def report(self) -> dict[str, Any]:
-        """The numbers in a status. Only a node knows those of sessions. The others are this process's."""
+        """The numbers of MQTT connections, gaps, refusals and sessions, for a status. Only a node knows those of
+        sessions. The others are this process's.
+        """
         server = self.server
         own = {"connections": 0, "gaps": 0, "refusals": len(self.context.mqtt_refusals)}
         if server is not None:

@@ -35,7 +35,7 @@ class MqttCollector(Collector):
 
 
 def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
-    """The metrics that edges have too."""
+    """Yields the metrics of this process's MQTT connections, which edges have too."""
     server = mqtt.server
     clients = () if server is None else server.clients
     catching_up = sum(any(cursor.is_catching_up for cursor in one.cursors) for one in clients)

@@ -85,7 +85,7 @@ class _LogReader:
 
 
 class RoutedCursors:
-    """The readers of one connection, which run in ``nursery``."""
+    """Runs a task in ``nursery`` for each log other than ``main`` that one connection reads."""
 
     def __init__(
         self,
@@ -154,7 +154,7 @@ async def _end_of(main: ServerContext, sessions: SessionLog, route: LogRoute) ->
 
 
 def _lease(main: ServerContext, route: LogRoute, on_end: Callable[[], None] = lambda: None) -> LogLease[ServerContext]:
-    """Raises `UnknownLog` if the log is removed, even if another has its name now."""
+    """Leases the log of ``route``. Raises `UnknownLog` if that log is removed, even if another has its name now."""
     lease = main.logs.lease(route.name, lambda error: on_end())
     if lease.route.id != route.id:
         lease.release()

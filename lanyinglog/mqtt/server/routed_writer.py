@@ -37,7 +37,7 @@ class _LogQueue:
     emptied: trio.Event = field(default_factory=trio.Event)
 
     def take(self) -> list[RoutedPublish]:
-        """The next batch."""
+        """Removes and returns the publishes of the next batch."""
         batch: list[RoutedPublish] = []
         size = 0
         while self.publishes and len(batch) < BATCH_MESSAGES_MAX:
@@ -50,7 +50,8 @@ class _LogQueue:
 
 
 class RoutedWriter:
-    """Its tasks run in ``nursery``, one for each log that has messages waiting.
+    """Stores a process's MQTT messages in the logs other than ``main``, in batches. Its tasks run in ``nursery``, one
+    for each log that has messages waiting.
 
     It stores nothing while the process is cut off from ``main``, because the clients may have gone on elsewhere.
     """

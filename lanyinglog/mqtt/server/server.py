@@ -33,7 +33,9 @@ _STOPPING = PacketError(ReasonCode.SERVER_SHUTTING_DOWN, "this server is stoppin
 
 
 class MqttServer:
-    """Its tasks run in ``nursery``. ``tls`` is for its connections to the leader."""
+    """Serves all MQTT connections of a process. Its tasks run in ``nursery``. ``tls`` is for its connections to the
+    leader.
+    """
 
     def __init__(
         self, server: ServerContext, nursery: trio.Nursery, tls: Tls | None, *, unaltered: bool = False

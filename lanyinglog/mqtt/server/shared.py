@@ -46,7 +46,9 @@ class SharedSubscriber(Protocol):
     def has_room(self, group: str) -> bool: ...
 
     def send_shared(self, group: str, message: OutboundMessage, job: SharedJob) -> None:
-        """It must not raise."""
+        """Sends the client a ``message`` of the shared ``group``, and ends ``job`` when its outcome is known. It must
+        not raise.
+        """
 
 
 class _HeldJob:
@@ -132,7 +134,9 @@ class _GroupWorker:
 
 
 class SharedSubscriptions:
-    """The workers of one node, which run in ``nursery``."""
+    """Runs one node's workers for the groups of shared subscriptions in ``nursery``, and tells them which clients have
+    room.
+    """
 
     def __init__(
         self, nursery: trio.Nursery, client: InternalClient, reader: ReadableLog, sessions: SessionLog
