@@ -54,7 +54,7 @@ class Auditor:
         await self._end(number, "done")
 
     async def begin(self, change: AuditedChange) -> int | None:
-        """Returns the number of the new record, or None while a member is too old for the trail."""
+        """Commits the record of ``change``, and returns its number, or None while a member is too old for the trail."""
         gives_up_at = trio.current_time() + WAIT_S
         while True:
             try:
@@ -91,7 +91,7 @@ class Auditor:
 
 
 def describe(verb: str, arguments: Mapping[str, Any], caller: Caller) -> AuditedChange:
-    """What the trail keeps of an operation."""
+    """The audit record of an operation, without secrets, and with its personal arguments apart."""
     kept = {name: _kept(name, value) for name, value in arguments.items() if name != "by"}
     names: tuple[str, ...] = ("name", "logins") if verb.startswith("login_") else _PERSONAL
     if verb == "group_set":

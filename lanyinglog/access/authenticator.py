@@ -137,7 +137,9 @@ class Authenticator:
             raise Busy("this node has to catch up before it can authenticate clients: try another node") from error
 
     async def admit_by_newest(self, token: str | None) -> Rights:
-        """Like `admit`, but it also admits a token whose key was added just now."""
+        """The rights of a client that presents ``token``, as `admit` finds them. Before it refuses a token, it catches
+        up with the leader, so that it admits one whose key was added just now.
+        """
         try:
             return self.admit(token)
         except BadToken as refusal:
@@ -175,7 +177,9 @@ class Authenticator:
         return tokens.read(token, verifier_of=self.issuers.verifier_of, leeway_s=leeway_s)
 
     def admit_verified(self, token: Token) -> Rights:
-        """The part of `admit` that follows `tokens.read`."""
+        """The rights of a ``token`` whose signature is verified. It records the admission if the token's ``iat`` is in
+        the future. Errors are as in `admit`.
+        """
         rights = self._rights(token)
         bytes_max = user_bytes_max(self._reader.level)
         if len(token.user.encode()) > bytes_max:  # nobody could revoke the tokens of such a user
@@ -391,7 +395,7 @@ class Authenticator:
             await yield_if_spent()
 
     def end_if_changed(self, handle: int) -> bool:
-        """Does at once for one client what `run` does. Returns whether its rights have changed."""
+        """Disconnects the client ``handle`` at once if its rights have changed or ended, and returns whether it did."""
         client = self._watched.by_handle.get(handle)
         if client is None:
             return False

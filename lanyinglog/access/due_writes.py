@@ -31,8 +31,11 @@ _Write = tuple[str | None, str]  # None and a topic, or a table and a key
 
 
 class DueWrites:
-    """For the writes that are due at one moment, since it remembers what it has read. Its methods raise the errors of
-    reading ``main``. Unless this process leads that log, ``newest_seq`` asks its leader.
+    """Checks whether the owners of delayed batches and wills may still write them. Use one only for the writes that are
+    due at one moment, since it remembers what it has read.
+
+    Its methods raise the errors of reading ``main``. Unless this process leads that log, ``newest_seq`` asks its
+    leader.
     """
 
     def __init__(self, main: ReadableLog, newest_seq: Callable[[], Awaitable[int]] | None = None) -> None:
@@ -65,7 +68,9 @@ class DueWrites:
         return is_of_room and await self._refusal(rights, [(None, topic)]) is not None
 
     def _rights(self, owner: str) -> Rights | None:
-        """None unless exactly one key fits ``owner``, whose two names may both contain colons."""
+        """The present rights of ``owner``. None unless exactly one key fits ``owner``, whose two names may both contain
+        colons.
+        """
         keys = self._main.access.keys
         if owner == ANYONE:
             return Rights.of(ANYONE, rule_for_anyone(keys) or NOTHING)

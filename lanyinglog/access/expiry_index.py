@@ -34,7 +34,7 @@ class WatchedClients:
         self._by_expiry = SortedList()  # (ends_at, handle)
 
     def add(self, client: WatchedClient) -> int:
-        """Returns the client's handle, which is never 0."""
+        """Adds ``client``, and returns its handle, which is never 0."""
         handle = next(self._handles)
         self.by_handle[handle] = client
         self._unindexed.add(handle)
@@ -59,7 +59,9 @@ class WatchedClients:
                 self._by_expiry.remove((token.ends_at, handle))
 
     def of(self, key: str, user: str = "") -> list[int]:
-        """The clients with a token that ``key`` has signed for ``user``, or for anybody if that is empty."""
+        """The handles of the clients with a token that ``key`` has signed for ``user``, or for anybody if that is
+        empty.
+        """
         self._index()
         start, stop = ((key, user), (key, user + "\0")) if user else ((key,), (key + "\0",))
         return [handle for *_, handle in self._by_user.irange(start, stop)]

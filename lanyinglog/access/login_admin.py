@@ -24,7 +24,9 @@ LOGINS_PAGE = 100
 
 
 class LoginAdmin:
-    """``by`` names the caller in the audit log."""
+    """Serves the operations that list, set, import and remove logins. In each, ``by`` names the caller in the audit
+    log.
+    """
 
     def __init__(self, service: LogService, authenticator: Authenticator) -> None:
         self._reader, self._proposer, self._change = service.reader, service.proposer, authenticator.change

@@ -46,7 +46,9 @@ def _is_leaving(rights: Rights, changes: Sequence[tuple[bytes, bytes, bytes]]) -
 
 
 def _check_whole(rights: Rights, changes: Iterable[tuple[bytes, bytes, bytes]]) -> None:
-    """A batch may have 40,000 rows, so it looks at each room and each pair only once."""
+    """Raises `Forbidden` unless ``changes`` alter both rows of each membership alike, validly, and in rooms that the
+    client may change. A batch may have 40,000 rows, so it looks at each room and each pair only once.
+    """
     rows, rooms = {key: (value, headers) for key, value, headers in changes}, set[str]()
     for key in list(rows):
         if key not in rows:

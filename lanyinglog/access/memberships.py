@@ -62,7 +62,9 @@ class UserRooms:
         self.loading = trio.Lock()
 
     async def load(self) -> None:
-        """Returns once ``is_loaded``. Raises the errors of reading a table."""
+        """Reads the user's rooms unless they are loaded, and returns once ``is_loaded``. Raises the errors of reading a
+        table.
+        """
         await self.memberships.load(self)
 
     def are_unknown_for(self, topic: str) -> bool:
@@ -100,7 +102,9 @@ class ListedRooms(UserRooms):
 
 
 class Memberships:
-    """``reader`` is that of ``main``. ``newest_seq`` asks its leader. The caller runs `run`."""
+    """Keeps the rooms of this process's connected users up to date. ``reader`` is that of ``main``, and ``newest_seq``
+    asks its leader. The caller runs `run`.
+    """
 
     def __init__(self, reader: ReadableLog, newest_seq: Callable[[], Awaitable[int]]) -> None:
         self.reader, self.newest_seq = reader, newest_seq
@@ -138,7 +142,7 @@ class Memberships:
             del self._kept_until[user], self._users[user]
 
     async def run(self) -> None:
-        """Applies changes until cancelled."""
+        """Applies the log's changes of memberships to the loaded users, until cancelled."""
         while True:
             if not self._users:
                 await self._first_user.park()
@@ -175,7 +179,9 @@ class Memberships:
             rooms.notify()
 
     async def _read_rows(self, user: str) -> tuple[dict[str, str], int]:
-        """The roles, and the seq of the first page. Later pages may be newer, which the changes after it even out."""
+        """Reads the user's role in each room, and returns those with the seq of the first page. Later pages may be
+        newer, which the changes after it even out.
+        """
         prefix, roles, seqs = user_prefix(user), dict[str, str](), []
         after: str | None = ""
         while after is not None:
@@ -194,7 +200,7 @@ class Memberships:
 
     # -------------------------------------------------------------------------------------------------------- following
     def reach_now(self, seq: int) -> bool:
-        """Like `reach`, but returns False if that would have to wait."""
+        """Applies all changes of memberships up to ``seq`` without waiting. Returns False if it would have to wait."""
         if self.reader.lineage != self._eras:
             self._start_over()
         while self._through < seq:

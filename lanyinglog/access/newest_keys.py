@@ -22,7 +22,7 @@ PAUSE_S = 1.0
 
 
 class NewestKeys:
-    """``main`` has the keys, and ``newest_seq`` asks its leader."""
+    """Brings this process's keys up to the leader's. ``main`` has the keys, and ``newest_seq`` asks its leader."""
 
     def __init__(self, main: ServedLog, newest_seq: Callable[[], Awaitable[int]]) -> None:
         self._main, self._newest_seq = main, newest_seq
@@ -40,7 +40,9 @@ class NewestKeys:
         return self._main.proposer.lease() is None
 
     async def catch_up(self) -> bool:
-        """Returns whether the keys have changed meanwhile. Callers share a request that begins after their calls."""
+        """Waits briefly until this process has the leader's keys, and returns whether they have changed meanwhile.
+        Callers share a request that begins after their calls.
+        """
         before = self._version()
         needed = self._requests_begun + 1
         while self._requests_done < needed and self.may_lag:

@@ -56,7 +56,9 @@ log = structlog.get_logger()
 
 @dataclass(slots=True, eq=False)
 class _Check:
-    """``limits`` were charged for it. Without ``is_real``, the name is unknown. A dropped check has no verdict."""
+    """One password that waits for its hash and verdict. ``limits`` were charged for it. Without ``is_real``, the name
+    is unknown. A dropped check has no verdict.
+    """
 
     digest: bytes
     password: bytes
@@ -81,7 +83,9 @@ class _GuessLimit:
 
 
 class PasswordChecker:
-    """``access`` returns the current logins. The caller runs `run`."""
+    """Checks the passwords of logins in one thread, and limits guesses. ``access`` returns the current logins. The
+    caller runs `run`.
+    """
 
     def __init__(self, access: Callable[[], Access]) -> None:
         self._access = access
@@ -96,7 +100,9 @@ class PasswordChecker:
         self._arrived = trio.lowlevel.ParkingLot()
 
     async def check(self, name: str, password: bytes, *, network: str, client_id: str) -> Login:
-        """Returns the login, which may have changed meanwhile. Raises `WrongPassword` or `Busy`."""
+        """Checks ``password`` for the login ``name``, and returns that login, which may have changed meanwhile. Raises
+        `WrongPassword` or `Busy`.
+        """
         refuse_at, login = trio.current_time() + REFUSAL_S, self._login(name)
         try:
             if await self._is_right(name, password, login, network, client_id) and login:
@@ -171,7 +177,9 @@ class PasswordChecker:
         return check
 
     async def run(self) -> None:
-        """Hashes until cancelled. A check outlives its client, whose next attempt then finds the verdict."""
+        """Hashes the queued passwords in batches, at a limited rate, until cancelled. A check outlives its client,
+        whose next attempt then finds the verdict.
+        """
         thread, free_at, backlog = trio.CapacityLimiter(1), -math.inf, 0
         while True:
             while not self._queued:

@@ -26,7 +26,9 @@ def new_password() -> str:
 
 
 class PasswordHash(NamedTuple):
-    """If it is imported, the last three fields describe the `MosquittoHash`, which has the same salt."""
+    """The scrypt hash of a password, with its cost and salt. If it is imported, the last three fields describe the
+    `MosquittoHash`, which has the same salt.
+    """
 
     log_n: int
     salt: bytes
@@ -41,7 +43,9 @@ class PasswordHash(NamedTuple):
 
     @classmethod
     def around(cls, inner: MosquittoHash, cost: str) -> PasswordHash:
-        """The same input gives the same hash, so importing a file again disconnects nobody."""
+        """Hashes an imported hash of Mosquitto's with scrypt. The same input gives the same hash, so importing a file
+        again disconnects nobody.
+        """
         unfinished = cls(LOG_N[cost], inner.salt, b"", inner.algorithm, inner.costs, len(inner.digest))
         return unfinished._with_digest(inner.digest)
 

@@ -15,7 +15,9 @@ T = TypeVar("T")
 
 
 async def with_newest_rooms(rooms: UserRooms | None, attempt: Callable[[], Awaitable[T]]) -> T:
-    """Repeats a forbidden ``attempt`` after this process has caught up, because the user may just have been added."""
+    """Runs ``attempt`` with the user's rooms loaded. If that is forbidden, it catches up with the leader, and repeats
+    it if the rooms have changed, because the user may just have been added.
+    """
     if rooms is None:
         return await attempt()
     rooms.catch_up_now()

@@ -13,7 +13,8 @@ from lanyinglog.machine.tokens.key import USER, Key
 
 
 def room_row_test(owner: str, table: str, keys: Mapping[str, Key]) -> Callable[[str], bool]:
-    """Whether a row of ``owner``, given by its key, is another user's membership or in a room's part of ``table``.
+    """Returns a test of whether a row of ``owner``, given by its key, is another user's membership or in a room's part
+    of ``table``.
 
     All keys count, because the owner's may have been replaced. A row that has the user's name is the user's.
     """

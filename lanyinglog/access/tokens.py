@@ -203,7 +203,9 @@ def _fingerprint(token: str, signature: bytes) -> bytes:
 
 
 def _token(claims: Mapping[str, Any], verifier: Verifier, public: str, fingerprint: bytes) -> Token:
-    """Raises `BadRequest`, `BadToken` or `BadTopic` for claims that could not be revoked or checked."""
+    """The `Token` with these verified ``claims``. Raises `BadRequest`, `BadToken` or `BadTopic` for claims that could
+    not be revoked or checked.
+    """
     check_user(claims["sub"])
     # A provider's own claims mean other things: Keycloak's `groups` are groups of users.
     narrower = claims.get(OWN_CLAIM, {}) if verifier.is_provider else claims
