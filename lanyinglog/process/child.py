@@ -45,7 +45,7 @@ class ChildProcess(subprocess.Popen[bytes]):
                 await stream.send_all(assignment)
 
     async def wait_exit(self) -> str:
-        """Returns how the child has ended."""
+        """Waits until the child has ended, and returns its signal or exit code as text."""
         own_thread = trio.CapacityLimiter(1)  # many children must not use up the threads that do other work
         code = await trio.to_thread.run_sync(self.wait, abandon_on_cancel=True, limiter=own_thread)
         return f"signal {-code}" if code < 0 else f"exit code {code}"

@@ -27,7 +27,8 @@ def run_event_loop(main: Callable[[], Awaitable[None]]) -> None:
 def run_until_signal(
     serve: Callable[[trio.Event], Awaitable[None]], *, on_signal: Callable[[], object] = lambda: None
 ) -> None:
-    """Like `run_event_loop`. The first signal sets the event of ``serve``, which should then finish and return.
+    """Runs ``serve`` in an event loop, as `run_event_loop` does. The first SIGTERM or SIGINT sets its event, and it
+    should then finish and return.
 
     A second signal does not interrupt that: it takes its usual effect afterwards.
     """
@@ -80,7 +81,9 @@ def _has_terminal() -> bool:
 
 
 async def wait_for_signal() -> None:
-    """For a process that a signal may end at once before and after this call, as it may a node."""
+    """Returns at the next SIGTERM or SIGINT. It is for a process that a signal may end at once before and after this
+    call, as it may a node.
+    """
     with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
         await anext(signals)
 

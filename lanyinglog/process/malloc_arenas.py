@@ -14,7 +14,9 @@ _M_ARENA_MAX = -8
 
 
 def use_one_arena() -> None:
-    """Call it before the threads start, because an arena that exists stays in use. It only affects glibc."""
+    """Makes all threads allocate from one malloc arena. Call it before the threads start, because an arena that exists
+    stays in use. It only affects glibc.
+    """
     if sys.platform != "linux":
         return
     with suppress(ImportError, OSError, AttributeError):  # a Python without ctypes, or musl

@@ -26,7 +26,7 @@ class _OneMetric(Collector):
 
 
 def of_this_process() -> Iterable[Metric]:
-    """Its CPU time, memory and open files."""
+    """The metrics of this process's CPU time, memory and open files."""
     return ProcessCollector(registry=None).collect()
 
 

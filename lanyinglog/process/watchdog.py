@@ -27,7 +27,9 @@ _warnings: dict[str, tuple[float, str]] = {}
 
 
 def remember_warning(_logger: object, _level: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """A processor for structlog."""
+    """Records the time and cause of a task's warning, so that the watchdog can say why it is stuck. It is a processor
+    for structlog, and returns ``event`` unchanged.
+    """
     if event.get("event") in _EVENTS:
         _warnings[event["event"]] = time.monotonic(), without_tokens(str(event.get("why")))[:CAUSE_CHARACTERS_MAX]
     return event
@@ -51,19 +53,23 @@ def while_changing(read: Callable[[], object], quiet_s: float) -> Probe:
 
 
 def overload_probe(refusals: Mapping[str, int]) -> Probe:
-    """``refusals`` are the counts of `access.rejections`. A flood is over when none has come for some seconds."""
+    """A probe that reports an overload until no request has been refused for some seconds. ``refusals`` are the counts
+    of `access.rejections`.
+    """
     return while_changing(lambda: refusals["overloaded"], 5.0)
 
 
 class Watchdog:
-    """``probes`` are named as in `TASKS`."""
+    """Finds the tasks whose probes show waiting work and no progress. ``probes`` are named as in `TASKS`."""
 
     def __init__(self, probes: Mapping[str, Probe]) -> None:
         self._probes = probes
         self._waiting: dict[str, tuple[object, float]] = {}  # the position, and for how long it has been the same
 
     async def run(self) -> None:
-        """It counts samples and not time, so that a pause of the whole process makes no task look stuck."""
+        """Samples each probe every `SAMPLE_S`, until cancelled. It counts samples and not time, so that a pause of the
+        whole process makes no task look stuck.
+        """
         while True:
             await trio.sleep(SAMPLE_S)
             for name, probe in self._probes.items():
