@@ -104,7 +104,9 @@ def read_pem(path: Path, label: str) -> str:
 
 
 def decode_pem(content: bytes, label: str, *, name: str) -> str:
-    """`read_pem` for the ``content`` of the file ``name``."""
+    """The text of ``content``, which must be PEM with a ``label``. `ConfigError` says what the file ``name`` holds
+    instead.
+    """
     try:
         if re.match(rb"\x30(?:[\x81-\x83]|.\x30\x05|.\x02\x01|.\x30\x13)", content, re.DOTALL):
             raise ValueError("it is binary (DER or PKCS #12): convert it to PEM with openssl")

@@ -124,7 +124,9 @@ def seconds(value: T | timedelta) -> T | float:
 
 
 def whole_seconds(value: T | timedelta) -> T | float:
-    """Like `seconds`, but a `timedelta` or `float` without a fraction becomes an `int`."""
+    """A `timedelta` in seconds, as an `int` if it has no fraction. A `float` without one becomes an `int` too, and any
+    other value is returned as it is.
+    """
     found = seconds(value)
     return int(found) if isinstance(found, float) and found.is_integer() else found
 
