@@ -9,7 +9,7 @@ import http2 from "node:http2";
 
 const { url, headers, payload, keys, ca, requests, concurrency } = JSON.parse(fs.readFileSync(0, "utf8"));
 const { origin, pathname } = new URL(url);
-const hmac = (key, ...parts) => crypto.createHmac("sha256", key).update(Buffer.concat(parts.map((one) => Buffer.from(one)))).digest();
+const hmac = (key, ...parts) => crypto.createHmac("sha256", key).update(Buffer.concat(parts.map((part) => Buffer.from(part)))).digest();
 
 function encrypt(text) {
   const [browserKey, salt] = [Buffer.from(keys.p256dh, "base64url"), crypto.randomBytes(16)];

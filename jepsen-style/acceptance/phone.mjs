@@ -101,7 +101,7 @@ export class WeChat extends Phone {
   /** `source` is lanyinglog-mini.js. The code `before` runs first. */
   constructor(source, servers, before = "") {
     super()
-    this.hosts = servers.map((one) => new URL(one).host)
+    this.hosts = servers.map((server) => new URL(server).host)
     const globals = {
       wx: this.wx,
       module: {},

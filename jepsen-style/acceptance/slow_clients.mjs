@@ -15,10 +15,10 @@ const jobs = {
   },
   async worker() {
     const left = new Set(lines)
-    for await (const one of client.work(name, "backlog")) {
-      console.log(one.text)
-      one.ack()
-      if (left.delete(one.text) && !left.size) break
+    for await (const delivered of client.work(name, "backlog")) {
+      console.log(delivered.text)
+      delivered.ack()
+      if (left.delete(delivered.text) && !left.size) break
     }
   },
   publisher: () => client.publishMany(name, lines, patient),

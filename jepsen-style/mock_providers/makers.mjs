@@ -43,15 +43,15 @@ export function mocksOfMakers({ app, app_id: appId, app_key: appKey, client_id: 
     oppo(request, body) {
       const form = formOf(body);
       const messages = JSON.parse(form.messages);
-      const tokens = messages.map((one) => one.target_value);
+      const tokens = messages.map((message) => message.target_value);
       const shown = messages[0].notification;
       const refusal = first([
         [!isIssued("oppo", form.auth_token), "11"],
-        [messages.some((one) => one.target_type !== 2) || messages.length > 1000, "41"],
+        [messages.some((message) => message.target_type !== 2) || messages.length > 1000, "41"],
         [!fits(shown.title, 50) || !fits(shown.content, 200) || !between(shown.off_line_ttl, 1, 259200), "41"],
         [shown.click_action_type === 4 && !shown.click_action_activity, "40"],
         [!fits(shown.action_parameters, 4096) || ![undefined, 1, 2, 16].includes(shown.notify_level), "41"],
-        [new Set(messages.map((one) => one.notification.app_message_id)).size < messages.length, "32"],
+        [new Set(messages.map((message) => message.notification.app_message_id)).size < messages.length, "32"],
       ]);
       const reply = (code, listed) => {
         const errorOf = (token) => Number(Object.keys(listed).find((name) => listed[name].includes(token))?.slice(6)) || undefined;
@@ -72,7 +72,7 @@ export function mocksOfMakers({ app, app_id: appId, app_key: appKey, client_id: 
         [!between(width(message.content), 1, 100), "10058"],
         [!between(message.timeToLive, 60, 7 * 86400), "10059"],
         [message.skipType === 4 && !(isIntent(message.skipContent) && fits(message.skipContent, 1024)), "10069"],
-        [custom.length > 10 || custom.flat().join("").length > 1024 || custom.some(([, one]) => typeof one !== "string"), "10068"],
+        [custom.length > 10 || custom.flat().join("").length > 1024 || custom.some(([, value]) => typeof value !== "string"), "10068"],
         [!fits(message.requestId, 64), "10353"],
       ]);
       const reply = (code) => {

@@ -210,7 +210,7 @@ const ROUTES = [
 ];
 
 function takeRule(provider, token, isMarketing = false) {
-  const key = [`${provider} ${token}`, isMarketing && `${provider} marketing`, `${provider} *`].find((one) => rules.has(one));
+  const key = [`${provider} ${token}`, isMarketing && `${provider} marketing`, `${provider} *`].find((candidate) => rules.has(candidate));
   const rule = rules.get(key);
   if (rule?.times && !--rule.times) rules.delete(key);
   return rule;
@@ -277,7 +277,7 @@ function serve(request, response) {
         logins += 1;
         return send(response, ...makers.logins[request.url](body));
       }
-      const [pattern, check] = ROUTES.find(([one]) => one.test(request.url)) ?? [];
+      const [pattern, check] = ROUTES.find(([route]) => route.test(request.url)) ?? [];
       check ? push(request, response, body, check, pattern.exec(request.url)[1]) : send(response, 404);
     } catch (error) {
       send(response, 400, { error: `the mock cannot read the request: ${error.message}` });

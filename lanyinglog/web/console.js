@@ -163,7 +163,7 @@ const NO_CATEGORY = "*" // which is no category's name
 
 async function loadChoices() {
   const load = async (kind, select, ...first) => {
-    const found = new Map((await request(`push/${kind}`))[kind].map((one) => [one.name, one]))
+    const found = new Map((await request(`push/${kind}`))[kind].map((item) => [item.name, item]))
     const chosen = select.value
     select.replaceChildren(...first, ...[...found.keys()].map((name) => new Option(name, name)))
     for (const option of select.options) option.selected = option.value === chosen
@@ -175,7 +175,7 @@ async function loadChoices() {
   showArguments()
   showDraft()
   const { audiences } = await request("push/audiences")
-  $("audiences").replaceChildren(...audiences.map((one) => new Option(sizeOf(one), one.audience)))
+  $("audiences").replaceChildren(...audiences.map((audience) => new Option(sizeOf(audience), audience.audience)))
 }
 
 /** It waits until it is needed, because the question makes the pushers of a cluster without push begin their work. */
@@ -236,7 +236,7 @@ function fillDraft({ audience, args = {}, actions = [], providers = [], ...plain
   if (audience === ALL) fields.to.value = "all"
   else fields.audience.value = audience
   for (const [name, value] of Object.entries(plain)) {
-    const isMissing = fields[name].options && ![...fields[name].options].some((one) => one.value === `${value}`)
+    const isMissing = fields[name].options && ![...fields[name].options].some((option) => option.value === `${value}`)
     if (isMissing) fields[name].add(new Option(name === "ttl" ? t`${value} seconds` : value, value))
     fields[name].value = value
   }
@@ -250,9 +250,9 @@ function fillDraft({ audience, args = {}, actions = [], providers = [], ...plain
 
 /** What is allowed, but is probably not meant. */
 function slipsOf({ title, body, url, args = {}, actions = [] }) {
-  const links = [url, ...actions.map((one) => one.url)].filter((one) => HOST_WITHOUT_SCHEME.test(one ?? ""))
+  const links = [url, ...actions.map((action) => action.url)].filter((link) => HOST_WITHOUT_SCHEME.test(link ?? ""))
   const placeholder = [title, body, url, ...Object.values(args)].join(" ").match(PLACEHOLDER)
-  const slips = links.map((one) => t`The link ${one} is a path on the app's own site. Did you mean https://${one}?`)
+  const slips = links.map((link) => t`The link ${link} is a path on the app's own site. Did you mean https://${link}?`)
   if (placeholder) slips.push(t`Users get ${placeholder[0]} as it is written. Only a template's placeholders are filled in, with one value for all users.`)
   return slips.map((text) => words(t`Warning: ${text}`, "error slip"))
 }
@@ -273,7 +273,7 @@ async function cardsOf(notification) {
   const filled = (text) => text?.replace(/\{\{|\}\}|\{([^{}]+)\}/g, (found, name) => (name ? `${args.get(name) ?? ""}` || found : found[0]))
   const cards = Object.entries(template.languages).map(([language, texts]) => {
     const titles = new Map(Object.entries(texts.actions ?? {}))
-    const actions = notification.actions?.map((one) => ({ ...one, title: filled(titles.get(one.id)) ?? one.title }))
+    const actions = notification.actions?.map((action) => ({ ...action, title: filled(titles.get(action.id)) ?? action.title }))
     const label = language === template.default ? t`${language}, and all other languages` : language
     return card({ ...notification, title: filled(texts.title), body: filled(texts.body), actions }, label, language)
   })
@@ -284,7 +284,7 @@ function card({ title = t`Title`, body, url, image, actions = [] }, label, langu
   const failure = make("p", { className: "error" }, t`The image can't be loaded from this URL.`)
   const picture = isWebUrl(image) ? make("img", { src: image, alt: t`The notification's image`, onerror: () => picture.replaceWith(failure) }) : failure
   const texts = make("div", { lang: language }, words(title, "title"), words(body))
-  const buttons = make("ul", { lang: language }, ...actions.map((one) => make("li", {}, words(one.title), one.url ? linkTo(one.url) : "")))
+  const buttons = make("ul", { lang: language }, ...actions.map((action) => make("li", {}, words(action.title), action.url ? linkTo(action.url) : "")))
   return make("div", { className: "card" }, make("p", {}, label), texts, image ? picture : "", url ? linkTo(url) : "", buttons)
 }
 
@@ -312,7 +312,7 @@ function showDraft() {
 let lastTest = null
 let lastSent = null // the id of the last broadcast from this page
 
-const warningsOf = (reply) => (reply.coded_warnings ?? reply.warnings ?? []).map((one) => t`Warning: ${reasonOf(one)}.`)
+const warningsOf = (reply) => (reply.coded_warnings ?? reply.warnings ?? []).map((warning) => t`Warning: ${reasonOf(warning)}.`)
 
 async function sendTest({ user }) {
   const needed = [...$("texts").elements, ...$("arguments").elements, fields.image, ...$("buttons").querySelectorAll("input")]
@@ -358,7 +358,7 @@ function confirmThen(question, particulars, label, act) {
 /** What the health checks know that would hold a broadcast up, such as that no pusher runs. */
 async function obstacles() {
   const { findings } = await request("push/findings").catch(() => ({ findings: [] })) // other requests report an outage
-  return findings.map((one) => t`Warning: ${reasonOf(one.coded ?? one.found)}.`).join(" ")
+  return findings.map((finding) => t`Warning: ${reasonOf(finding.coded ?? finding.found)}.`).join(" ")
 }
 
 async function review() {
@@ -402,7 +402,7 @@ async function send(broadcast) {
 
 // ---------------------------------------------------------------------------------------------- the list of broadcasts
 const audienceName = (audience) => (audience === ALL ? t`all users` : audience)
-const titleOf = (one) => one.variants.map(({ title }) => title).join(" / ")
+const titleOf = (broadcast) => broadcast.variants.map(({ title }) => title).join(" / ")
 let rows = new Map() // by id. They are updated in place, so that the focus stays on a button.
 
 async function loadBroadcasts() {
@@ -411,10 +411,10 @@ async function loadBroadcasts() {
   let { broadcasts } = await request(`push/broadcasts?count=${wanted ? SEARCHED : SHOWN}`)
   if (lastSent && !wanted) {
     // Scheduled ones come first, and may fill the list. What was just sent must be at hand, to stop it.
-    const own = broadcasts.find((one) => one.id === lastSent) ?? (await request(`push/broadcasts/${lastSent}`))
-    broadcasts = [own, ...broadcasts.filter((one) => one !== own)]
+    const own = broadcasts.find((broadcast) => broadcast.id === lastSent) ?? (await request(`push/broadcasts/${lastSent}`))
+    broadcasts = [own, ...broadcasts.filter((broadcast) => broadcast !== own)]
   }
-  const found = broadcasts.filter((one) => [titleOf(one), audienceName(one.audience), one.state, broadcastState(one), one.id].join("\n").toLowerCase().includes(wanted))
+  const found = broadcasts.filter((broadcast) => [titleOf(broadcast), audienceName(broadcast.audience), broadcast.state, broadcastState(broadcast), broadcast.id].join("\n").toLowerCase().includes(wanted))
   if (wanted) return [found.slice(0, SHOWN), t`Found ${number(found.length)} among the last ${number(broadcasts.length)}.` + (found.length > SHOWN ? t` ${SHOWN} are shown.` : "")]
   return [found, found.length ? t`Times are in ${zone}.` + (found.length >= SHOWN ? t` Search to see more.` : "") : t`None yet.`]
 }
@@ -423,8 +423,8 @@ const showBroadcasts = newestOnly(
   loadBroadcasts,
   ([broadcasts, note]) => {
     say($("about-list"), note)
-    rows = new Map(broadcasts.map((one) => [one.id, rows.get(one.id) ?? broadcastRow(one)]))
-    for (const one of broadcasts) rows.get(one.id).update(one)
+    rows = new Map(broadcasts.map((broadcast) => [broadcast.id, rows.get(broadcast.id) ?? broadcastRow(broadcast)]))
+    for (const broadcast of broadcasts) rows.get(broadcast.id).update(broadcast)
     const items = [...rows.values()].map((row) => row.item)
     if (items.length === $("list").childElementCount && items.every((item, index) => item === $("list").children[index])) return
     const focused = document.activeElement
@@ -479,16 +479,16 @@ const SKIPPED = {
 }
 
 /** The lines that say what has become of a broadcast so far. */
-function resultsOf(one) {
-  if (!one.released) return []
-  const users = one.released < one.selected && one.members !== null ? t`${number(one.released)} of ${usersOf(one.selected)}` : usersOf(one.released)
-  const share = (one.opened / Math.max(one.opened, one.released)).toLocaleString(locale, { style: "percent", maximumFractionDigits: 1 })
-  const counts = ["delivered", "failed", "expired"].filter((name) => one[name]).map((name) => `${number(one[name])} ${stateName(name)}`)
-  const reasons = Object.entries(one.skipped_by ?? { other: one.skipped }).map(([code, count]) => `${SKIPPED[code] ?? code} ${number(count)}`)
+function resultsOf(broadcast) {
+  if (!broadcast.released) return []
+  const users = broadcast.released < broadcast.selected && broadcast.members !== null ? t`${number(broadcast.released)} of ${usersOf(broadcast.selected)}` : usersOf(broadcast.released)
+  const share = (broadcast.opened / Math.max(broadcast.opened, broadcast.released)).toLocaleString(locale, { style: "percent", maximumFractionDigits: 1 })
+  const counts = ["delivered", "failed", "expired"].filter((name) => broadcast[name]).map((name) => `${number(broadcast[name])} ${stateName(name)}`)
+  const reasons = Object.entries(broadcast.skipped_by ?? { other: broadcast.skipped }).map(([code, count]) => `${SKIPPED[code] ?? code} ${number(count)}`)
   return [
-    [users, t`sent to ${devicesOf(one.sent)}`, ...counts, t`${number(one.opened)} opened (${share} of the users)`].join(", "),
-    one.waiting && t`${number(one.waiting)} waiting for the end of quiet hours, for a provider or for a retry. Do not send it again.`,
-    one.skipped && t`${number(one.skipped)} skipped: ${reasons.join(", ")}`,
+    [users, t`sent to ${devicesOf(broadcast.sent)}`, ...counts, t`${number(broadcast.opened)} opened (${share} of the users)`].join(", "),
+    broadcast.waiting && t`${number(broadcast.waiting)} waiting for the end of quiet hours, for a provider or for a retry. Do not send it again.`,
+    broadcast.skipped && t`${number(broadcast.skipped)} skipped: ${reasons.join(", ")}`,
   ].filter(Boolean)
 }
 
@@ -507,20 +507,20 @@ function broadcastRow(first) {
   cancel.onclick = () => confirmThen(t`Cancel this broadcast?`, [words(titleOf(first), "title"), about.cloneNode(true), effect], t`Cancel broadcast`, () => change("cancel"))
 
   let hasWaiting = false
-  function update(one) {
-    const until = one.waits_until && timeOf(one.waits_until)
-    const waiting = one.state === "scheduled" ? t`scheduled for ${until}` : t`${stateName(one.state)} until ${until}`
-    const plan = one.at > Date.now() / 1000 && ["paused", "queued"].includes(one.state) ? `; ${t`scheduled for ${timeOf(one.at)}`}` : ""
-    say(state, (one.state === "queued" ? t`queued: waiting for a pusher` : until ? waiting : broadcastState(one)) + plan)
-    Object.assign(progress, { hidden: !one.members || one.state === "done" || one.state === "cancelled", max: one.selected || 1, value: one.released })
-    say(counts, resultsOf(one).join("\n"))
-    hasWaiting = one.waiting > 0
-    const [verb, label] = one.state === "paused" ? ["resume", t`Resume`] : ["pause", t`Pause`]
+  function update(broadcast) {
+    const until = broadcast.waits_until && timeOf(broadcast.waits_until)
+    const waiting = broadcast.state === "scheduled" ? t`scheduled for ${until}` : t`${stateName(broadcast.state)} until ${until}`
+    const plan = broadcast.at > Date.now() / 1000 && ["paused", "queued"].includes(broadcast.state) ? `; ${t`scheduled for ${timeOf(broadcast.at)}`}` : ""
+    say(state, (broadcast.state === "queued" ? t`queued: waiting for a pusher` : until ? waiting : broadcastState(broadcast)) + plan)
+    Object.assign(progress, { hidden: !broadcast.members || broadcast.state === "done" || broadcast.state === "cancelled", max: broadcast.selected || 1, value: broadcast.released })
+    say(counts, resultsOf(broadcast).join("\n"))
+    hasWaiting = broadcast.waiting > 0
+    const [verb, label] = broadcast.state === "paused" ? ["resume", t`Resume`] : ["pause", t`Pause`]
     say(pause, label)
-    pause.ariaLabel = `${label}: ${titleOf(one)}`
+    pause.ariaLabel = `${label}: ${titleOf(broadcast)}`
     pause.onclick = () => attempt(item, failure, () => change(verb))
-    cancel.hidden = one.state === "cancelled"
-    pause.hidden = cancel.hidden || one.state === "done"
+    cancel.hidden = broadcast.state === "cancelled"
+    pause.hidden = cancel.hidden || broadcast.state === "done"
   }
   return { item, update, isOpen: () => !pause.hidden || hasWaiting }
 }
@@ -530,7 +530,7 @@ async function describeUser(user, id) {
   const [{ devices, preferences, notifications, not_in_inbox }, why] = await Promise.all([request(`push/user?${new URLSearchParams({ user })}`), id && explain({ user, id })])
   const list = (items, none) => (items.length ? make("ol", {}, ...items) : make("p", {}, none))
   const deviceList = list(devices.map(deviceItem), t`None, so nothing can wake this user. A name must be spelt exactly, with its capitals.`)
-  const aboutDevices = t`${devicesOf(devices.length)}, ${devices.filter((one) => one.suspended).length} of them suspended`
+  const aboutDevices = t`${devicesOf(devices.length)}, ${devices.filter((device) => device.suspended).length} of them suspended`
   return [
     ...(why ? [make("h3", {}, t`Notification ${id}`), ...explanationOf(why)] : []),
     make("h3", {}, t`Devices of`, " ", make("bdi", {}, user)),

@@ -4,8 +4,8 @@ const library = await import(file)
 const found = { exports: Object.keys(library) }
 const note = (name, object) => {
   found[name] = []
-  for (let one = object; one && one !== Object.prototype; one = Object.getPrototypeOf(one))
-    found[name].push(...Reflect.ownKeys(one).map((key) => key.description ?? key))
+  for (let prototype = object; prototype && prototype !== Object.prototype; prototype = Object.getPrototypeOf(prototype))
+    found[name].push(...Reflect.ownKeys(prototype).map((key) => key.description ?? key))
   return object
 }
 

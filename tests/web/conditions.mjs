@@ -107,7 +107,7 @@ const cases = {
       assert.ok(results.every(Array.isArray))
     }
     const expected = [...numbers.slice(0, 40), "later", ...numbers.slice(40), "later"]
-    assert.deepEqual((await read(name))[0], expected.filter((one) => one !== 20 && one !== 60).map(String))
+    assert.deepEqual((await read(name))[0], expected.filter((number) => number !== 20 && number !== 60).map(String))
   },
 
   async reduced() {
@@ -171,7 +171,7 @@ const cases = {
     await add(20)
     const buy = () => add(-1, { min: 0 }).catch((error) => error)
     const results = await withLostReply(() => Promise.all(Array.from({ length: 30 }, buy)))
-    assert.equal(results.filter((one) => one instanceof Conflict).length, 10)
+    assert.equal(results.filter((result) => result instanceof Conflict).length, 10)
     const [jobs, job] = await firstJob(name)
     await jobs.transaction(job, (result) => result.increment(name, "tea", 2n ** 63n - 1n))
     await assert.rejects(add(), UnverifiableCondition)
@@ -183,15 +183,15 @@ const cases = {
   async neighbours() {
     const first = await table.put("tea", "17", { ifSeq: 0 })
     const numbers = Array.from({ length: 60 }, (_, number) => `${number}`)
-    const call = (one) => (one % 2 ? table.put("tea", one, { ifSeq: first.seq }) : client.publish(name, one))
-    const results = await withLostReply(() => Promise.all(numbers.map((one) => call(one).catch((error) => error))))
-    const refused = results.filter((one) => one instanceof Conflict)
+    const call = (number) => (number % 2 ? table.put("tea", number, { ifSeq: first.seq }) : client.publish(name, number))
+    const results = await withLostReply(() => Promise.all(numbers.map((number) => call(number).catch((error) => error))))
+    const refused = results.filter((result) => result instanceof Conflict)
     assert.equal(refused.length, 29)
     for (const { code, outcome, condition, position, seq } of refused)
       assert.deepEqual([code, outcome, condition, position, seq], ["conflict", "definite", rowIs(first.seq), 0, results[1].seq])
     assert.equal((await table.get("tea")).text, "1")
-    assert.deepEqual((await read(name))[0], numbers.filter((one) => one % 2 === 0))
-    assert.equal(new Set(sent.map((one) => one.producer)).size, 1)
+    assert.deepEqual((await read(name))[0], numbers.filter((number) => number % 2 === 0))
+    assert.equal(new Set(sent.map((batch) => batch.producer)).size, 1)
   },
 
   async retries() {
@@ -303,7 +303,7 @@ const cases = {
     })
     assert.deepEqual([await table.drop(), await table.drop()], [2100, 0])
     const { rows } = await client.ask("audit")
-    assert.equal(rows.filter((one) => one.operation === "table_drop" && one.arguments.table === name).length, 1)
+    assert.equal(rows.filter((row) => row.operation === "table_drop" && row.arguments.table === name).length, 1)
   },
 
   async mistakes() {
@@ -351,7 +351,7 @@ const cases = {
     const make = (result) => [result.requireRow(name, "tea", 0), result.publish(name, "x")]
     assert.deepEqual([await jobs.transaction(job, make), job.ended], [null, true])
     assert.deepEqual((await read(name))[0], ["1", "2", "order"])
-    assert.deepEqual(new Set(sent.map((one) => one.flags)), new Set([0]))
+    assert.deepEqual(new Set(sent.map((batch) => batch.flags)), new Set([0]))
   },
 
   /** A message to `new.era` begins one at seq 2. The server notes the eras of conditions, and refuses each batch. */
@@ -363,7 +363,7 @@ const cases = {
     const [, lastSeq] = await read(name)
     await other.publish("new.era", "1")
     other.close()
-    await Promise.all([...sockets].filter((one) => !one.destroyed).map((one) => once(one.destroy(), "close")))
+    await Promise.all([...sockets].filter((socket) => !socket.destroyed).map((socket) => once(socket.destroy(), "close")))
     const { seq } = await client.publish("after", "1")
     const conditions = [{ filter: name, seq: lastSeq }, rowIs(kept.seq, "kept"), rowIs(tea.seq), { filter: "after", seq }]
     const write = () => assert.rejects(client.publishBatch([[name, "x"]], { conditions }), Conflict)

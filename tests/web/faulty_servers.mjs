@@ -54,7 +54,7 @@ const cases = {
     const cursor = new Cursor([">"], { seq: 1 })
     cursor.subscribed(1)
     cursor.pushed({ prev: 0, through: 1, purged: 0, items: [{ firstSeq: 1, timestamp: 1n, count: 1, run }] })
-    return [cursor.take()].flat().map((one) => [one.text, one.headers])
+    return [cursor.take()].flat().map((message) => [message.text, message.headers])
   },
   forgotten: async () => {
     const client = await connect(servers)
@@ -92,15 +92,15 @@ const cases = {
   },
   "far away": async () => {
     const [server, ...files] = servers
-    const [ca, cert, key] = files.map((one) => readFileSync(one))
+    const [ca, cert, key] = files.map((file) => readFileSync(file))
     return ending((await open(server, { tls: { ca, cert, key }, timeout: 5 })).subscribe("t").next())
   },
   cancelled: async () => ending((await open(servers)).cancel({ id: 1, due: 1 })),
   /** The first node does not lead, the second one does not answer, and the third one has a full disk. */
   later: async () =>
     Promise.all(
-      servers.map(async (one) =>
-        ending((await open(one)).publishLater("t", "x", { delay: 1, timeout: 0.5 })),
+      servers.map(async (server) =>
+        ending((await open(server)).publishLater("t", "x", { delay: 1, timeout: 0.5 })),
       ),
     ),
   "one is forbidden": async () => {

@@ -5,7 +5,7 @@ const [module, servers, nodes] = process.argv.slice(2)
 const { connect } = await import(module)
 const [admin, client] = [await connect(nodes, { timeout: 100 }), await connect(servers, { timeout: 100 })]
 const lines = Array.from({ length: 120 }, (_, index) => `${index}`)
-const texts = ({ messages }) => messages.map((one) => one.text)
+const texts = ({ messages }) => messages.map((message) => message.text)
 
 const empty = await client.history("past.a")
 assert.deepEqual([empty.messages, empty.more, empty.trimmed], [[], false, false])
@@ -23,13 +23,13 @@ for (const [topic, log] of [["older.a", "older"], ["past.a", "main"]]) { // pret
 }
 assert.equal((await client.subscribe("past.a", { start: empty.next }).next()).value.text, "0")
 
-const many = { ...Object.fromEntries(lines.map((one) => [`past.${one}`, 0])), "older.a": 119, "past.a": 0 }
+const many = { ...Object.fromEntries(lines.map((line) => [`past.${line}`, 0])), "older.a": 119, "past.a": 0 }
 const counts = await client.countMany(many)
 assert.deepEqual([Object.keys(counts).length, counts["past.7"], counts["older.a"], counts["past.a"]], [122, 0, 2, 100])
 
 const fresh = await connect(servers, { timeout: 100 })
-for (const one of [fresh, client])
-  await assert.rejects(one.history(["past.a", "older.a"]), { code: "bad_request", message: /main and older/ })
+for (const reader of [fresh, client])
+  await assert.rejects(reader.history(["past.a", "older.a"]), { code: "bad_request", message: /main and older/ })
 assert.equal((await client.log("older").history(">", { limit: 1 })).messages[0].text, "later")
 await assert.rejects(client.log("older").count("past.a"), { code: "wrong_log" })
 await assert.rejects(client.history("past.a", { before: "5@00000000" }), { code: "rewound" })
@@ -40,5 +40,5 @@ await assert.rejects(client.count("past.a", { after: "7" }), { code: "bad_reques
 await assert.rejects(client.countMany(["past.a"]), { code: "bad_request" })
 
 await admin.ask("log_remove", { name: "older" })
-for (const one of [admin, client, fresh]) one.close()
+for (const opened of [admin, client, fresh]) opened.close()
 console.log("done")

@@ -13,7 +13,7 @@ const take = async (feed, count) => {
   while (found.length < count) found.push((await feed.next()).value)
   return found
 }
-const texts = (messages, log) => messages.filter((one) => one.log === log).map((one) => one.text)
+const texts = (messages, log) => messages.filter((message) => message.log === log).map((message) => message.text)
 
 // A running subscription finds a new log. A publisher with old routes keeps each topic's order.
 const all = client.subscribe(">", { start: "new" })
@@ -31,8 +31,8 @@ for (const number of range(200)) {
   sent.push(stale.publish(number % 2 ? "js.a" : "m.a", `${number}`))
   if (number % 10 === 0) await new Promise((resolve) => setTimeout(resolve))
 }
-assert.deepEqual((await Promise.all(sent)).map((ack) => ack.log), range(200).map((one) => (one % 2 ? "js" : "main"))) // prettier-ignore
-const expected = { main: ["first", ...range(100).map((one) => `${2 * one}`)], js: range(100).map((one) => `${2 * one + 1}`) }
+assert.deepEqual((await Promise.all(sent)).map((ack) => ack.log), range(200).map((number) => (number % 2 ? "js" : "main"))) // prettier-ignore
+const expected = { main: ["first", ...range(100).map((number) => `${2 * number}`)], js: range(100).map((number) => `${2 * number + 1}`) }
 const begun = await take(all, 150)
 
 // A place resumes each log, also one that was saved before the log existed.
@@ -46,10 +46,10 @@ assert.match(all.place, /^main:\d+@\w{8},js:101@\w{8}$/)
 
 // What holds only within a log is refused with both names, also by a client that does not know the routes yet.
 const spans = { code: "bad_request", message: /main.*js/ }
-for (const one of [async () => client, open]) {
-  await assert.rejects((await one()).publishBatch([["m.a", "x"], ["js.a", "x"]]), spans) // prettier-ignore
-  await assert.rejects((await one()).subscribe(">", { start: 2 }).next(), spans)
-  await assert.rejects((await one()).work("both", ["m.a", "js.a"]).next(), spans)
+for (const getClient of [async () => client, open]) {
+  await assert.rejects((await getClient()).publishBatch([["m.a", "x"], ["js.a", "x"]]), spans) // prettier-ignore
+  await assert.rejects((await getClient()).subscribe(">", { start: 2 }).next(), spans)
+  await assert.rejects((await getClient()).work("both", ["m.a", "js.a"]).next(), spans)
 }
 assert.equal((await (await open()).subscribe("js.a", { start: 100 }).next()).value.text, "199")
 assert.equal((await client.log("js").subscribe(">", { start: -1 }).next()).value.text, "199")
@@ -89,5 +89,5 @@ await assert.rejects(resumed.next(), gone)
 assert.equal((await client.publish("js.a", "in main")).log, "main")
 for (const feed of [all, resumed]) assert.deepEqual(texts(await take(feed, 1), "main"), ["in main"])
 
-for (const one of clients) one.close()
+for (const opened of clients) opened.close()
 console.log("done")

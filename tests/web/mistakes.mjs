@@ -19,7 +19,7 @@ const cases = {
     const feed = few()
     const seen = [(await feed.next()).value]
     for await (const batch of feed.batches()) seen.push(...batch)
-    return seen.map((one) => one.text).join(" ")
+    return seen.map((message) => message.text).join(" ")
   },
   "close inside the loop": async () => {
     const seen = []
@@ -114,7 +114,7 @@ const cases = {
     const ends = [await feed.next()]
     other.close()
     ends.push(await more.next())
-    return `${await asked} ${ends.map((one) => one.done)}`
+    return `${await asked} ${ends.map((end) => end.done)}`
   },
   "a subscription of a closed client": async () => {
     const other = await connect(server)

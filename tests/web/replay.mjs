@@ -34,9 +34,9 @@ function producer() {
   const settled = (result) => (result.code ? [result.code, result.outcome] : result.first_seq)
   const it = new Sequencer({
     newId: () => Uint8Array.from({ length: 16 }, (_, index) => (index === 15 ? ++ids : 0)),
-    encode: (id, number, batch) => encodeBatch(id, number, encodeRuns(batch.map((one) => draftOf(`t${one % 3}`, new TextEncoder().encode(one))))),
+    encode: (id, number, batch) => encodeBatch(id, number, encodeRuns(batch.map((value) => draftOf(`t${value % 3}`, new TextEncoder().encode(value))))),
     count: (batch) => batch.length,
-    divide: (batch) => (batch.length > 1 ? batch.map((one) => [one]) : []),
+    divide: (batch) => (batch.length > 1 ? batch.map((value) => [value]) : []),
   })
   const flights = []
   return {
@@ -147,7 +147,7 @@ const topics = () => ({
 const routes = ({ logs }) => new Routes(logs)
 
 const kinds = { codec, producer, cursor, inflight, topics, routes, liveness }
-const plain = (value) => JSON.stringify(value ?? null, (_, one) => (typeof one === "bigint" ? String(one) : one))
+const plain = (value) => JSON.stringify(value ?? null, (_, item) => (typeof item === "bigint" ? String(item) : item))
 for await (const line of createInterface({ input: process.stdin })) {
   const [kind, options, steps] = JSON.parse(line)
   const it = kinds[kind](options)

@@ -23,7 +23,7 @@ const cases = {
     const [own, members] = [client.rooms.watch(), client.rooms.watch({ room })]
     for await (const _ of own.current());
     assert.deepEqual(brief(await next(members)), [room, "anna", "teacher", false])
-    const [leaving, staying] = [topic, "room.js.chat"].map((one) => client.subscribe(one, { start: "new" }))
+    const [leaving, staying] = [topic, "room.js.chat"].map((filter) => client.subscribe(filter, { start: "new" }))
     await Promise.all([leaving.ready(), staying.ready()])
 
     await client.rooms.add(room, "𠮷田")

@@ -18,7 +18,7 @@ const cases = {
     await Promise.all(feeds.map((feed) => feed.ready()))
     const reading = Promise.all(feeds.map((feed) => take(feed, 3)))
     for (const round of range(3)) await Promise.all(feeds.map((_, user) => client.publish(`user.${user}`, [user, round])))
-    const found = (await reading).map((messages) => messages.map((one) => one.json()))
+    const found = (await reading).map((messages) => messages.map((message) => message.json()))
     assert.deepEqual(found, feeds.map((_, user) => range(3).map((round) => [user, round]))) // prettier-ignore
   },
   /** The first is not read while more than its credit is published. Others fail, come and go meanwhile. */
@@ -70,7 +70,7 @@ const cases = {
         await client.reply(request, { double: 2 * request.json()[0] }, { allow: "_reply.*" })
     })()
     const replies = await Promise.all(range(20).map((number) => client.request("ask", [number])))
-    assert.deepEqual(replies.map((one) => one.json().double), range(20).map((number) => 2 * number)) // prettier-ignore
+    assert.deepEqual(replies.map((reply) => reply.json().double), range(20).map((number) => 2 * number)) // prettier-ignore
     await answering
     const wants = (topic) => ({ headers: { "response-topic": topic } })
     for (const [request, allow] of [[replies[0]], [wants("$push.notify")], [wants("orders.eu"), "_reply.*"]])

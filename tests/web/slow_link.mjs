@@ -23,8 +23,8 @@ const texts = Array.from({ length: 1000 }, (_, number) => String(number).padStar
 async function step(name, call) {
   const client = await connect(`ws://127.0.0.1:${proxy.address().port}`)
   const got = []
-  for await (const one of await call(client)) got.push(one)
-  console.log(name, got.length, got.every((one, at) => (one.text ?? texts[at]) === texts[at]))
+  for await (const item of await call(client)) got.push(item)
+  console.log(name, got.length, got.every((item, at) => (item.text ?? texts[at]) === texts[at]))
   client.close()
 }
 await step("batch", (client) => client.publishBatch(texts.map((text) => ["t", text])))

@@ -63,6 +63,6 @@ for (const [key, expected] of Object.entries({ k: ["k=new"], oth: [] })) {
   assert.deepEqual(await all(watch.current()), expected)
   watch.close()
 }
-assert.equal((await client.tables()).find((one) => one.table === "js").rows, 4)
+assert.equal((await client.tables()).find((stat) => stat.table === "js").rows, 4)
 client.close()
 console.log("done")

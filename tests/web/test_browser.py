@@ -92,7 +92,7 @@ def test_pages_from_elsewhere_stay_out(cluster: Cluster, tmp_path: Path) -> None
           socket.onopen = () => tell(true)
           socket.onerror = () => tell(false)
         })
-        return Promise.all(ADDRESSES.map((one) => gets_in(`ws://${one}/ws`)))
+        return Promise.all(ADDRESSES.map((address) => gets_in(`ws://${address}/ws`)))
     """
     web = cluster.port + 201
     with ExitStack() as stack:
@@ -115,7 +115,7 @@ AWAY = """
       sockets.push(socket)
       return socket
     }
-    window.cut = () => { window.isCut = true; sockets.forEach((one) => one.close()) }
+    window.cut = () => { window.isCut = true; sockets.forEach((socket) => socket.close()) }
     window.setTimeout = (work, ms) => (isCut && ms > 200 ? ((window.isAsleep = true), 0) : later(work, ms))
 """
 """`cut` ends all connections of a page. New ones fail, and long pauses last until the browser says something."""

@@ -48,7 +48,7 @@ def test_a_page_goes_on_after_a_reload_without_a_gap_or_a_repetition(cluster: Cl
     loaded = "document.readyState === 'complete' && document.title && !window.feed"
     with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 199 + int(follower['node'][1:])}") as page:
         page.wait(loaded)
-        page.run(begin + 'await Promise.all(["1", "2", "3"].map((one) => client.publish("chat.a", one)))')
+        page.run(begin + 'await Promise.all(["1", "2", "3"].map((text) => client.publish("chat.a", text)))')
         assert [page.run(read) for _ in range(2)] == [["chat.a", "1"], ["chat.a", "2"]]
         page.run(read)  # the page dies while it deals with this one, so it comes again
         page.value("location.reload()")

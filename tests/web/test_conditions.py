@@ -49,7 +49,7 @@ class RestoredLog(MemoryLogService):
             self.lineage = self.announced_eras = (Era(1, 1), Era(2, 2))
         if not batch.conditions:
             return super().submit(batch, received=received)
-        self.eras.append([one.era for one in decode_conditions(batch.conditions)[0]])
+        self.eras.append([condition.era for condition in decode_conditions(batch.conditions)[0]])
         ticket = MemoryTicket(batch)
         ticket.settle(Conflict("the log was restored", hint="0:1"))
         return ticket

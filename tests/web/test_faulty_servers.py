@@ -153,7 +153,7 @@ def test_whoever_publishes_later_is_told_whether_that_may_be_stored(clock: Virtu
         {},
         {Delay: lambda request, message: [to_frame(full, request)]},
     ]
-    assert result_of(clock, "later", *(clock.serve(node(one)) for one in answers)) == [
+    assert result_of(clock, "later", *(clock.serve(node(answer)) for answer in answers)) == [
         "unavailable definite",
         "unavailable unknown",
         "storage_full definite",

@@ -23,7 +23,7 @@ BEGIN = """
     window.read = async (count) => {
       const found = []
       while (found.length < count) found.push((await feed.next()).value)
-      return found.map((one) => `${one.log} ${one.text}`).sort()
+      return found.map((message) => `${message.log} ${message.text}`).sort()
     }
 """
 FOLLOW = """
@@ -105,8 +105,10 @@ def test_the_dashboard_tells_groups_of_one_name_apart(site, tmp_path):
             admin.publish(topic, b"x")
             with admin.log(log).work("send", topic) as jobs:
                 next(jobs).reject(f"refused in {log}")
-        lists = "[...document.querySelectorAll('#letters > details')].filter((one) => / of send/.test(one.textContent))"
-        of_mail = f"{lists}.find((one) => one.firstChild.textContent.endsWith('send (log mail)'))"
+        lists = (
+            "[...document.querySelectorAll('#letters > details')].filter((list) => / of send/.test(list.textContent))"
+        )
+        of_mail = f"{lists}.find((list) => list.firstChild.textContent.endsWith('send (log mail)'))"
         page.wait(f"{lists}.length === 2")
         page.value(f"{of_mail}.open = true")
         page.wait(f"{of_mail}.textContent.includes('refused in mail')")

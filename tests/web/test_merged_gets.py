@@ -14,7 +14,7 @@ def test_gets_share_requests_and_a_forbidden_or_invalid_key_fails_alone(requests
     def get(*keys):
         requests.clear()
         output, _ = start("merged_gets.mjs", cluster.servers[0], *keys).communicate(timeout=120)
-        return json.loads(output), [len(one.keys) for one in requests]
+        return json.loads(output), [len(request.keys) for request in requests]
 
     with loopback() as cluster, lanyinglog.sync.connect(cluster.servers) as client:
         client.table("t").put("a", "1")

@@ -30,7 +30,8 @@ from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.inflight import InflightJobs
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.network.liveness import Liveness, Observation, Spare, State
-from lanyinglog.client.producer.sequencer import InflightBatch, Sequencer
+from lanyinglog.client.producer.flight import InflightBatch
+from lanyinglog.client.producer.sequencer import Sequencer
 from lanyinglog.errors import BY_CODE, LanyingError
 from lanyinglog.format.batch import Message
 from lanyinglog.format.groups import GroupSettings, Mode
@@ -66,7 +67,9 @@ class Life:
 def replay(lives: list[Life]) -> list[Any]:
     """The outcomes that are asked for. A step that ends otherwise than in Python fails the test."""
     process = start("replay.mjs")
-    described, _ = process.communicate("".join(json.dumps([one.kind, one.options, one.steps]) + "\n" for one in lives))
+    described, _ = process.communicate(
+        "".join(json.dumps([life.kind, life.options, life.steps]) + "\n" for life in lives)
+    )
     assert process.returncode == 0, described[-4_000:]
     return [json.loads(line) for line in described.splitlines()]
 
@@ -112,10 +115,10 @@ class Numbers(tuple[int, ...]):
 
     @property
     def runs(self) -> list[bytes]:
-        return [encode_run(f"t{one % 3}", [OutgoingMessage(str(one).encode())]) for one in self]
+        return [encode_run(f"t{number % 3}", [OutgoingMessage(str(number).encode())]) for number in self]
 
     def divide(self) -> list[Numbers]:
-        return [Numbers([one]) for one in self] if self.count > 1 else []
+        return [Numbers([number]) for number in self] if self.count > 1 else []
 
 
 def producer_life(random: Random) -> Life:
@@ -204,9 +207,9 @@ def a_push(random: Random, prev: int, first: int) -> tuple[Push, int]:
     return Push(begins, last, count, tuple(items), size, random.choice((0, 0, 0, 2))), first
 
 
-def described(one: Message) -> list[Any]:
-    key = None if one.key is None else text(one.key)
-    return [one.seq, str(one.timestamp), one.topic, key, one.headers, text(one.payload)]
+def described(message: Message) -> list[Any]:
+    key = None if message.key is None else text(message.key)
+    return [message.seq, str(message.timestamp), message.topic, key, message.headers, text(message.payload)]
 
 
 def cursor_life(random: Random) -> Life:
@@ -241,7 +244,7 @@ def cursor_life(random: Random) -> Life:
                 break
             prev = push.through
             if random.random() < 0.6:
-                outcome = coded(lambda: [described(one) for one in cursor.take()])
+                outcome = coded(lambda: [described(message) for message in cursor.take()])
                 life.note("take", outcome=outcome)
                 if outcome == "bad_batch":
                     break
@@ -326,8 +329,11 @@ class Noted(InflightJobs):
     def take_settles(self, now: float) -> list[Settle]:
         settles = super().take_settles(now)
         described = [
-            [one.number, [[end.kind, seq, end.delay_ms] for end in one.acks for seq in range(end.start, end.stop)]]
-            for one in settles
+            [
+                settle.number,
+                [[end.kind, seq, end.delay_ms] for end in settle.acks for seq in range(end.start, end.stop)],
+            ]
+            for settle in settles
         ]
         self._note("take_settles", now, outcome=described)
         return settles
@@ -335,7 +341,9 @@ class Noted(InflightJobs):
     def take_begin(self, now: float, *, is_last: bool = False) -> Begin | None:
         begin = super().take_begin(now)
         both = () if begin is None else (begin.begun, begin.reserved)
-        self._note("take_begin", now, outcome=[[seq for span in one for seq in range(*span)] for one in both] or None)
+        self._note(
+            "take_begin", now, outcome=[[seq for span in spans for seq in range(*span)] for spans in both] or None
+        )
         return begin
 
     def reported(self) -> None:

@@ -110,13 +110,15 @@ def test_a_closed_page_is_woken_shows_the_notification_and_sends_receipts(
             let shown = []
             while (!shown.length) shown = await registration.getNotifications()
             dispatchEvent(new NotificationEvent("notificationclick", { notification: shown[0] }))
-            return shown.map((one) => [one.title, one.body])
+            return shown.map((notification) => [notification.title, notification.body])
         """)
         assert shown == [["Your order is on its way", MARKUP]]
         assert wait_for_receipt(cluster, id, "opened")["user"] == "anna"
 
         browser.open(f"{origin}/#/push")
-        cells = "[...document.querySelector('#providers tr')?.children ?? []].slice(0, 4).map((one) => one.textContent)"
+        cells = (
+            "[...document.querySelector('#providers tr')?.children ?? []].slice(0, 4).map((cell) => cell.textContent)"
+        )
         browser.wait(f"/^webpush,[1-9],1,1$/.test({cells})")  # sent, delivered, opened
 
 
@@ -141,7 +143,7 @@ def test_an_open_page_shows_text_as_text_and_can_disable_push(
 
         for step in "12":
             client.notify("bob", step, collapse="order", ttl=7_200, wake_after=3_600)
-            browser.wait(f"[...unread.querySelectorAll('b')].map((one) => one.textContent).join() === '{step}'")
+            browser.wait(f"[...unread.querySelectorAll('b')].map((title) => title.textContent).join() === '{step}'")
         assert client.push.mark_all_read("bob", wait=WAIT_S_MAX)
 
         browser.allow_notifications(origin)
@@ -220,7 +222,9 @@ def test_a_browser_gets_its_language_image_buttons_and_badge_and_opens_only_web_
         rich = {"image": f"{origin}/icon.svg", "actions": actions, "badge": "unread", "overrides": options}
         id = client.notify("dan", "Sent", actions=actions, ttl=7_200, wake_after=3_600)
         browser.wait("unread.childElementCount")
-        buttons = "[...unread.querySelectorAll('.actions *')].map((one) => [one.textContent, one.href ?? null])"
+        buttons = (
+            "[...unread.querySelectorAll('.actions *')].map((button) => [button.textContent, button.href ?? null])"
+        )
         assert browser.value(buttons) == [[MARKUP, None], ["Track", f"{origin}/42"]]
         assert browser.run("return app.push.countUnread()") == 1
         browser.run("read.click()")
@@ -243,7 +247,7 @@ def test_a_browser_gets_its_language_image_buttons_and_badge_and_opens_only_web_
             dispatchEvent(new PushEvent("push", { data: JSON.stringify({ ...%s, options: { dir: "wrong" } }) }))
             await until(() => opened.length && badge)
             const { title, image, actions, requireInteraction } = notification
-            return [title, image, actions.map((one) => one.title), requireInteraction, opened, badge]
+            return [title, image, actions.map((action) => action.title), requireInteraction, opened, badge]
         """ % pushed)  # fmt: skip  # noqa: UP031 - it has many braces
         assert shown == [f"已发货 {MARKUP}", rich["image"], [MARKUP, "Track"], True, [f"{origin}/42"], 1]
         assert wait_for_receipt(cluster, id, "opened")["action"] in ("app", "track")
@@ -284,7 +288,7 @@ async def test_each_user_sees_and_changes_only_their_own(cluster: Cluster) -> No
 
         assert [device["id"] for device in devices["devices"]] == [registration["device"]]
         assert (preferences["off"], preferences["zone"]) == (["offers"], "Asia/Shanghai")
-        assert ([one["id"] for one in inbox["notifications"]], why["in_inbox"]) == ([id], True)
+        assert ([entry["id"] for entry in inbox["notifications"]], why["in_inbox"]) == ([id], True)
         assert not any(word in his for word in (registration["device"], "offers", "private", "Shanghai"))
         assert not any(secret in json.dumps(hers) for secret in (PHONE["token"], registration["secret"]))
 
@@ -331,7 +335,9 @@ async def test_a_device_secret_sends_receipts_for_its_user_and_opens_nothing_els
 @pytest.mark.trio
 async def test_a_device_secret_signs_out_its_own_device_and_no_other(cluster: Cluster) -> None:
     async with web_port(cluster) as (port, bearer):
-        phone, tablet, sold = [await port.ok("PUT devices", {**PHONE, "token": one}, bearer("uma")) for one in "xyz"]
+        phone, tablet, sold = [
+            await port.ok("PUT devices", {**PHONE, "token": token}, bearer("uma")) for token in "xyz"
+        ]
         await port.ok("PUT devices", {**PHONE, "token": "z"}, bearer("vic"))
         await applied(port, "uma", "vic")
 
@@ -344,7 +350,7 @@ async def test_a_device_secret_signs_out_its_own_device_and_no_other(cluster: Cl
         await applied(port, "uma", "vic")
         assert await sign_out(phone) == 401
         for user, left in (("uma", tablet), ("vic", sold)):
-            assert [one.id for one in await port.client.push.devices(user)] == [left["device"]]
+            assert [device.id for device in await port.client.push.devices(user)] == [left["device"]]
         assert await sign_out(sold, f"?device={sold['device']}") == 401
         *_, renewed = [await port.ok("PUT devices", {**PHONE, "token": "y"}, bearer("uma")) for _ in range(3)]
         await applied(port, "uma")
@@ -379,7 +385,9 @@ async def test_a_device_secret_replaces_only_its_own_subscription_and_needs_its_
 
 def test_doctor_notes_the_default_contact(cluster: Cluster) -> None:
     findings = run("doctor", "--server", cluster.server).rows
-    assert [one["ok"] for one in findings if one["found"].startswith("webpush has the default contact")] == [True]
+    assert [
+        finding["ok"] for finding in findings if finding["found"].startswith("webpush has the default contact")
+    ] == [True]
 
 
 @needs("Chromium")
@@ -450,11 +458,11 @@ def test_javascript_makes_and_refuses_the_same_notifications_as_python() -> None
     }
     cases = [("anna", "x", {name: value}) for name, some in values.items() for value in some]
     arguments = [{}, {"订单": "é", "n": 1.5}, {"a b": 1}, {"a": None}, {"a": True}, {"a": [1]}, []]
-    cases += [("anna", "", {"template": "t", "args": one}) for one in arguments]
-    cases += [("anna", "", {"template": one}) for one in ("", "a.b", 64 * "x", 65 * "x")]
+    cases += [("anna", "", {"template": "t", "args": args}) for args in arguments]
+    cases += [("anna", "", {"template": name}) for name in ("", "a.b", 64 * "x", 65 * "x")]
     for first in ({"template": "t"}, {"silent": True}):
-        cases += [("anna", "", first | one) for one in ({}, {"body": "x"})]
-    cases += [("anna", "", {"data": {}, "silent": True} | one) for one in ({}, {"badge": 0}, {"wake_after": 0})]
+        cases += [("anna", "", first | more) for more in ({}, {"body": "x"})]
+    cases += [("anna", "", {"data": {}, "silent": True} | more) for more in ({}, {"badge": 0}, {"wake_after": 0})]
     cases += [("anna", "x", {"actions": [button | {"id": id} for id in ids]}) for ids in ("abc", "abcd", "a.")]
     cases += [(user, "x", {}) for user in ("", "a.b@c", 32 * "é", 33 * "é", 42)]
     cases += [("anna", title, {}) for title in ("", " ", None, "<b>")] + [("anna", "x", {"ttl": 5, "wake_after": 5})]

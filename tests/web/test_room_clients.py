@@ -65,7 +65,7 @@ def school(tmp_path_factory):
 def test_javascript(school, case):
     signed = {"anna": school.token("anna")}
     for rooms in ("a", "ab"):
-        topics, rows = [f"plain.{one}" for one in rooms], [f"plain:{one}" for one in rooms]
+        topics, rows = [f"plain.{room}" for room in rooms], [f"plain:{room}" for room in rooms]
         signed[rooms] = school.token("eve", subscribe=topics, publish=topics, table_read=rows)
     with start("rooms.mjs", case, f"ws://{school.web}", school.server, json.dumps(signed)) as program:
         try:

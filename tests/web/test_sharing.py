@@ -52,7 +52,7 @@ def test_a_small_batch_does_not_wait_behind_large_ones() -> None:
 
 def test_text_and_objects_are_stored_as_python_stores_them() -> None:
     given: list[Any] = [{"id": "é"}, [1], "text", b"\1"]
-    stored = [*(encode_payload(one, {}) for one in given), encode_payload("a,b", {"Content-Type": "text/csv"})]
+    stored = [*(encode_payload(value, {}) for value in given), encode_payload("a,b", {"Content-Type": "text/csv"})]
     with loopback() as cluster:
         assert result_of("content", cluster.servers) == [[payload.decode(), headers] for payload, headers in stored]
 

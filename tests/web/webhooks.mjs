@@ -23,7 +23,7 @@ while (!(await webhooks.attempts("js")).length) await new Promise((resolve) => s
 assert.equal((await webhooks.attempts("js", { seq, log: "main" }))[0].outcome, "sent")
 assert.deepEqual(await webhooks.attempts("js", { seq: seq + 1 }), [])
 assert.notEqual(await webhooks.rotate("js", { overlap: 0 }), secret)
-assert.deepEqual((await webhooks.list()).find((one) => one.name === "js").filters, ["js.>"])
+assert.deepEqual((await webhooks.list()).find((webhook) => webhook.name === "js").filters, ["js.>"])
 await webhooks.remove("js")
 await assert.rejects(webhooks.info("js"), { code: "unknown_webhook" })
 

@@ -52,7 +52,7 @@ export function newestOnly() {
 }
 
 /** The first and the last seq of a log. */
-export const rangeOf = (log) => known.cluster.logs?.find((one) => one.log === log) ?? known.cluster
+export const rangeOf = (log) => known.cluster.logs?.find((status) => status.log === log) ?? known.cluster
 
 /** The seq in a position such as quotes:17@0a1b2c3d. */
 export const seqOf = (position) => parseInt(position.split(":").at(-1))

@@ -17,7 +17,7 @@ const askClients = newestOnly()
 let clients = []
 
 export async function refresh({ nodes, edges = [] }) {
-  const counts = [...nodes.map((one) => [one.node, one.connections && one.connections - 1]), ...edges.map((one) => [one.node, one.clients])] // one is the poll
+  const counts = [...nodes.map((node) => [node.node, node.connections && node.connections - 1]), ...edges.map((edge) => [edge.node, edge.clients])] // one is the poll
   draw($("connections"), counts, ([name, count]) => make("tr", {}, make("td", {}, name), make("td", {}, count == null ? "?" : whole.format(count))))
   const isMany = sum(counts.map(([, count]) => count ?? 0)) > LISTED_MAX
   const reply = known.rights.admin && !isMany ? await askClients("do/clients", {}, { body: {} }) : {}
@@ -32,29 +32,29 @@ export async function refresh({ nodes, edges = [] }) {
   draw($("about-clients"), [why], (text) => [text, " ", ...command("clients")])
 }
 
-const filtersOf = ({ filters }) => filters.slice(0, FILTERS_SHOWN).map((one) => shownName(one)).join(", ") + (filters.length > FILTERS_SHOWN ? ", …" : "")
+const filtersOf = ({ filters }) => filters.slice(0, FILTERS_SHOWN).map((filter) => shownName(filter)).join(", ") + (filters.length > FILTERS_SHOWN ? ", …" : "")
 
 const isInternal = ({ topic, filters }) => [topic ?? "", ...filters].some((name) => /^\$(table\.)?push\./.test(name))
 
 /** Those that are late come first, and then those that have published most. A pusher's many connections come last. */
 function showClients() {
   const wanted = $("search-clients").querySelector("input").value.trim().toLowerCase()
-  const matches = (one) => [one.user, one.address, one.program, one.node, one.topic, one.mqtt_client_id, filtersOf(one)].join("\n").toLowerCase().includes(wanted)
+  const matches = (client) => [client.user, client.address, client.program, client.node, client.topic, client.mqtt_client_id, filtersOf(client)].join("\n").toLowerCase().includes(wanted)
   const found = clients.filter(matches).sort((a, b) => b.late_s - a.late_s || isInternal(a) - isInternal(b) || b.published - a.published)
   draw($("clients"), found.slice(0, SHOWN), clientRows)
   draw($("about-clients"), [t`${Math.min(SHOWN, found.length)} of ${whole.format(clients.length)} are shown.`], String)
 }
 
-function clientRows(one) {
-  const cells = [make("td", {}, one.user ?? one.mqtt_client_id ?? one.address), make("td", { className: "left" }, one.node), make("td", {}, whole.format(one.published))]
+function clientRows(client) {
+  const cells = [make("td", {}, client.user ?? client.mqtt_client_id ?? client.address), make("td", { className: "left" }, client.node), make("td", {}, whole.format(client.published))]
   const about = [
-    one.program,
-    one.address,
-    t`since ${moment(one.since / 1e6)}`,
-    one.topic && t`publishes to ${shownName(one.topic)}`,
-    one.filters.length && t`subscribes to ${filtersOf(one)}`,
+    client.program,
+    client.address,
+    t`since ${moment(client.since / 1e6)}`,
+    client.topic && t`publishes to ${shownName(client.topic)}`,
+    client.filters.length && t`subscribes to ${filtersOf(client)}`,
   ]
-  const behind = make("td", { className: one.late_s ? "mark" : "" }, one.behind == null ? "" : whole.format(one.behind))
+  const behind = make("td", { className: client.late_s ? "mark" : "" }, client.behind == null ? "" : whole.format(client.behind))
   return [make("tr", {}, ...cells, behind), noteRow(4, "soft", about.filter(Boolean).join(" · "))]
 }
 

@@ -15,15 +15,15 @@ export function quoted(text) {
 
 /** The --server option for this cluster, or "" if it is the default. */
 function serverOption() {
-  const nodes = known.cluster?.nodes.filter((one) => one.client) ?? []
-  const client = (nodes.find((one) => one.node === known.cluster.node) ?? nodes[0])?.client ?? "127.0.0.1:7420" // an edge is no node
+  const nodes = known.cluster?.nodes.filter((node) => node.client) ?? []
+  const client = (nodes.find((node) => node.node === known.cluster.node) ?? nodes[0])?.client ?? "127.0.0.1:7420" // an edge is no node
   return client === "127.0.0.1:7420" ? "" : ` --server ${quoted(client)}`
 }
 
 /** A command for this cluster. After -- a value may begin with -, such as -5. The message - always means standard input. */
 export function commandLine(subcommand, ...values) {
   const input = subcommand === "publish" && values[1] === "-" ? ["printf %s - |"] : []
-  const endOfOptions = values.some((one) => one[0] === "-") ? ["--"] : []
+  const endOfOptions = values.some((value) => value[0] === "-") ? ["--"] : []
   return [...input, `lanyinglog ${subcommand}${serverOption()}`, ...endOfOptions, ...values.map(quoted)].join(" ")
 }
 

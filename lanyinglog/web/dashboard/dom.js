@@ -32,7 +32,7 @@ export function draw(element, rows, toElements) {
   const focused = element.contains(document.activeElement) && document.activeElement
   element.replaceChildren(...rows.flatMap(toElements).map(visible))
   drawn.set(element, key)
-  if (focused) (focused.isConnected ? focused : [...element.querySelectorAll("a")].find((one) => one.href === focused.href))?.focus()
+  if (focused) (focused.isConnected ? focused : [...element.querySelectorAll("a")].find((link) => link.href === focused.href))?.focus()
 }
 export const write = (element, text) => draw(element, [text ?? ""], String)
 

@@ -6,7 +6,7 @@ const DAY_MS = 86_400_000
 export const whole = new Intl.NumberFormat(locale, { maximumFractionDigits: 0 })
 export const rough = new Intl.NumberFormat(locale, { maximumFractionDigits: 1 })
 export const short = (value) => (value < 100 ? rough : whole).format(value)
-export const sum = (values) => values.reduce((all, one) => all + one, 0)
+export const sum = (values) => values.reduce((all, value) => all + value, 0)
 export const milliseconds = (ms) => `${(ms < 10 ? rough : whole).format(ms)} ms`
 export const shareOf = (some, all) => (some === all ? whole.format(all) : t`${whole.format(some)} of ${whole.format(all)}`)
 

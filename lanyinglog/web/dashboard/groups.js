@@ -90,23 +90,23 @@ function whereItRuns({ host, process, address }) {
   return parts.join(" · ")
 }
 
-function groupRows(one) {
-  const { paused, why: code, words: explanation } = one
-  const isIdle = code === "nothing_new" && one.letters > 0
-  const isEstimate = one.behind > 0 && !one.behind_exact
-  const why = make("td", { className: one.stuck ? "left soft mark" : "left soft", colSpan: 7 }, paused ? t`paused` : isIdle ? t`all other messages are acknowledged` : (one.stuck ?? explanation))
-  if (one.missed) why.append(t`; retention or a full list of dead letters removed up to ${whole.format(one.missed)} unprocessed messages, counting those of other topics`)
-  if (paused) why.append(keep(`pause ${groupName(one)}`, () => action(t`Resume`, one, () => operate(one, "group_pause", { paused: false }), "group resume")))
+function groupRows(group) {
+  const { paused, why: code, words: explanation } = group
+  const isIdle = code === "nothing_new" && group.letters > 0
+  const isEstimate = group.behind > 0 && !group.behind_exact
+  const why = make("td", { className: group.stuck ? "left soft mark" : "left soft", colSpan: 7 }, paused ? t`paused` : isIdle ? t`all other messages are acknowledged` : (group.stuck ?? explanation))
+  if (group.missed) why.append(t`; retention or a full list of dead letters removed up to ${whole.format(group.missed)} unprocessed messages, counting those of other topics`)
+  if (paused) why.append(keep(`pause ${groupName(group)}`, () => action(t`Resume`, group, () => operate(group, "group_pause", { paused: false }), "group resume")))
   return [
     make(
       "tr", {},
-      make("td", {}, make("a", { href: addressOf("groups", { group: one.group, log: one.log }) }, groupName(one))),
-      make("td", {}, whole.format(one.members)),
-      slotsCell(one),
-      make("td", {}, `${isEstimate ? "≤ " : ""}${whole.format(one.behind)}`),
-      make("td", {}, whole.format(one.held)),
-      make("td", {}, one.oldest_s == null ? "" : age(one.oldest_s)),
-      make("td", { className: one.letters ? "mark" : "" }, whole.format(one.letters)),
+      make("td", {}, make("a", { href: addressOf("groups", { group: group.group, log: group.log }) }, groupName(group))),
+      make("td", {}, whole.format(group.members)),
+      slotsCell(group),
+      make("td", {}, `${isEstimate ? "≤ " : ""}${whole.format(group.behind)}`),
+      make("td", {}, whole.format(group.held)),
+      make("td", {}, group.oldest_s == null ? "" : age(group.oldest_s)),
+      make("td", { className: group.letters ? "mark" : "" }, whole.format(group.letters)),
     ),
     make("tr", { className: "more" }, why),
   ]

@@ -8,8 +8,8 @@ import { clock, whole } from "./format.js"
 /** The address of another node's page. Only browsers on its own machine reach it. */
 const pageOf = ({ client, web }) => web && /^(127\.|localhost:|\[::1\])/.test(client) && `http://${web}`
 
-const isOwn = (one) => !known.cluster.edge && one.node === known.cluster.node
-export const nameOf = (one) => (!isOwn(one) && pageOf(one) ? make("a", { href: pageOf(one) }, one.node) : one.node)
+const isOwn = (node) => !known.cluster.edge && node.node === known.cluster.node
+export const nameOf = (node) => (!isOwn(node) && pageOf(node) ? make("a", { href: pageOf(node) }, node.node) : node.node)
 
 const failedPanels = new Map() // name -> its finding
 
@@ -25,8 +25,8 @@ export async function panel(name, render) {
 
 export function showFindings({ findings, groups_checked }) {
   write($("elsewhere"), "")
-  const problems = [...findings.filter((one) => !one.ok), ...failedPanels.values()]
-  const [first, ...others] = problems.map((one) => ({ ...one, advice: withServer(one.advice) }))
+  const problems = [...findings.filter((finding) => !finding.ok), ...failedPanels.values()]
+  const [first, ...others] = problems.map((problem) => ({ ...problem, advice: withServer(problem.advice) }))
   if (first) showHealth("unhealthy", sentence(first), first.advice, others)
   else showHealth("healthy", t`Healthy`, sentence(findings[0]) + unchecked(groups_checked))
 }
@@ -35,7 +35,7 @@ export function showUnreachable(answeredAt) {
   const { edge, node = t`The node`, nodes = [] } = known.cluster ?? {}
   const text = answeredAt ? t`${edge ?? node} has not answered since ${clock(answeredAt)}` : t`${node} has not answered`
   showHealth("offline", text, t`The dashboard reconnects automatically.`)
-  draw($("elsewhere"), nodes.filter((one) => !isOwn(one) && pageOf(one)), (one) => [t`Open the dashboard of`, " ", nameOf(one), make("br")])
+  draw($("elsewhere"), nodes.filter((node) => !isOwn(node) && pageOf(node)), (node) => [t`Open the dashboard of`, " ", nameOf(node), make("br")])
 }
 
 const unchecked = (count) =>
@@ -48,7 +48,7 @@ export function showHealth(state, text, advice, others = []) {
   document.title = visible(`${first} · lanyinglog`)
   draw($("sentence"), first.split(/(\(\S+:\d+\))/), (part, index) => (index % 2 ? make("small", {}, part) : part))
   write($("advice"), [...rest, capital(advice)].join(". "))
-  draw($("others"), others, (one) => make("li", {}, sentence(one), make("p", {}, capital(one.advice))))
+  draw($("others"), others, (problem) => make("li", {}, sentence(problem), make("p", {}, capital(problem.advice))))
   $("more-findings").hidden = !others.length
   write($("count-findings"), t`More problems: ${others.length}`)
 }
@@ -58,4 +58,4 @@ function sentence({ node, found }) {
 }
 
 /** Capitalises `text`, unless it begins with the name of a node or edge. */
-export const capital = (text) => text && ([...(known.cluster?.nodes ?? []), ...(known.cluster?.edges ?? [])].some((one) => text.startsWith(one.node)) ? text : text[0].toUpperCase() + text.slice(1))
+export const capital = (text) => text && ([...(known.cluster?.nodes ?? []), ...(known.cluster?.edges ?? [])].some((server) => text.startsWith(server.node)) ? text : text[0].toUpperCase() + text.slice(1))

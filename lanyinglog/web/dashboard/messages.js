@@ -52,7 +52,7 @@ export function close() {
 
 export function refresh({ logs = [] }) {
   $("of-log").hidden = !logs.length
-  draw(fields.log, logs.map((one) => one.log), (name) => make("option", { value: name, selected: name === shownLog }, name))
+  draw(fields.log, logs.map((status) => status.log), (name) => make("option", { value: name, selected: name === shownLog }, name))
   const { first_seq, last_seq } = rangeOf(shownLog)
   write($("range"), last_seq < first_seq ? t`The log has no messages.` : t`The log has messages ${whole.format(first_seq)} to ${whole.format(last_seq)}.`)
   showCommand()
@@ -60,7 +60,7 @@ export function refresh({ logs = [] }) {
 }
 
 /** Everything, unless the token may read less. A right in rooms has a placeholder, and is no filter. */
-const firstFilter = (rights) => (rights.includes(">") ? ">" : (rights.find((one) => !/^\$|\{/.test(one)) ?? ">"))
+const firstFilter = (rights) => (rights.includes(">") ? ">" : (rights.find((filter) => !/^\$|\{/.test(filter)) ?? ">"))
 
 /** A time as a field for local times has it. */
 const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).getTimezoneOffset()).toJSON()?.slice(0, 19)
@@ -113,7 +113,7 @@ function justBefore(prefix) {
 
 async function showTopics(after, [prefix, ...others] = possibleNames(exactName($("prefix").value.trim()))) {
   const { rows = [], more, detail } = await askTopics("topics", { after: after ?? justBefore(prefix) })
-  const found = rows.filter((one) => one.topic.startsWith(prefix))
+  const found = rows.filter((row) => row.topic.startsWith(prefix))
   if (!found.length && others.length) return showTopics(after, others)
   const page = found.slice(0, TOPICS_SHOWN)
   draw($("topic-list"), page, topicRow)

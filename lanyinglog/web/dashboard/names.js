@@ -9,9 +9,9 @@ export const readable = (name) => name.replaceAll(/(?:%[89A-F][0-9A-F])+/g, read
 
 function readableRun(run) {
   let isAfterLetter = false
-  const shown = (one) => {
-    isAfterLetter = (/[\p{L}\p{N}\uff08\uff09]/u.test(one) || (isAfterLetter && /\p{M}/u.test(one))) && !MISLEADING.test(one)
-    return isAfterLetter ? one : encodeURIComponent(one)
+  const shown = (character) => {
+    isAfterLetter = (/[\p{L}\p{N}\uff08\uff09]/u.test(character) || (isAfterLetter && /\p{M}/u.test(character))) && !MISLEADING.test(character)
+    return isAfterLetter ? character : encodeURIComponent(character)
   }
   try {
     return [...decodeURIComponent(run)].map(shown).join("")

@@ -11,25 +11,25 @@ const EDGES_SHOWN = 6
 
 export function refresh({ nodes, logs = [], edges = [], way }) {
   panel(t`the nodes`, () => draw($("nodes"), nodes, nodeRows))
-  panel("MQTT", () => showMqtt(nodes.filter((one) => one.mqtt?.sessions)))
+  panel("MQTT", () => showMqtt(nodes.filter((node) => node.mqtt?.sessions)))
   panel(t`the logs`, () => showLogs(logs))
   panel(t`the edges`, () => showEdges(edges))
   panel(t`the latency`, () => showLatency(way))
   panel(t`the message rate`, showRate)
 }
 
-function nodeRows(one) {
-  const silent = one.role === "unreachable"
+function nodeRows(node) {
+  const silent = node.role === "unreachable"
   const cells = silent
-    ? [make("td", { className: "left mark", colSpan: 4 }, one.silent_since ? t`no answer since ${clock(one.silent_since * 1000)}` : t`no answer`)]
+    ? [make("td", { className: "left mark", colSpan: 4 }, node.silent_since ? t`no answer since ${clock(node.silent_since * 1000)}` : t`no answer`)]
     : [
-        make("td", { className: one.role === "leader" ? "left leads" : "left" }, stateName(one.role)),
-        make("td", {}, whole.format(one.lag)),
-        one.storage_full ? make("td", { className: "mark" }, t`full`) : make("td", {}, bytes(one.disk_free_bytes)),
-        make("td", {}, one.connections == null ? "?" : whole.format(Math.max(0, one.connections - 1))), // one is this poll
+        make("td", { className: node.role === "leader" ? "left leads" : "left" }, stateName(node.role)),
+        make("td", {}, whole.format(node.lag)),
+        node.storage_full ? make("td", { className: "mark" }, t`full`) : make("td", {}, bytes(node.disk_free_bytes)),
+        make("td", {}, node.connections == null ? "?" : whole.format(Math.max(0, node.connections - 1))), // one is this poll
       ]
-  const row = make("tr", {}, make("td", { title: one.zone ? t`zone ${one.zone}` : "" }, nameOf(one)), ...cells)
-  const more = one.why ?? one.catch_up
+  const row = make("tr", {}, make("td", { title: node.zone ? t`zone ${node.zone}` : "" }, nameOf(node)), ...cells)
+  const more = node.why ?? node.catch_up
   return more ? [row, make("tr", { className: "more" }, make("td", {}), make("td", { className: "left soft", colSpan: 4 }, more))] : [row]
 }
 
@@ -38,15 +38,15 @@ function showLogs(logs) {
   draw($("logs"), logs, logRows)
 }
 
-function logRows(one) {
-  const silent = one.nodes.filter((node) => node.role === "unreachable")
+function logRows(log) {
+  const silent = log.nodes.filter((node) => node.role === "unreachable")
   const row = make(
     "tr", {},
-    make("td", {}, one.log),
-    make("td", { className: one.leader ? "left" : "left mark" }, one.leader ?? t`none`),
-    make("td", { className: silent.length ? "mark" : "" }, shareOf(one.nodes.length - silent.length, one.nodes.length)),
-    make("td", {}, one.messages == null ? "?" : whole.format(one.messages)),
-    make("td", {}, bytes(one.bytes)),
+    make("td", {}, log.log),
+    make("td", { className: log.leader ? "left" : "left mark" }, log.leader ?? t`none`),
+    make("td", { className: silent.length ? "mark" : "" }, shareOf(log.nodes.length - silent.length, log.nodes.length)),
+    make("td", {}, log.messages == null ? "?" : whole.format(log.messages)),
+    make("td", {}, bytes(log.bytes)),
   )
   return silent.length ? [row, noteRow(5, "soft", silent.map(({ node, why }) => `${node}: ${why}`).join("; "))] : [row]
 }
@@ -54,33 +54,33 @@ function logRows(one) {
 /** Of many edges, it shows those that need attention first. */
 function showEdges(edges) {
   $("with-edges").hidden = !edges.length
-  const isWell = (one) => one.state === "serving" && !one.late_s
+  const isWell = (edge) => edge.state === "serving" && !edge.late_s
   const isMany = edges.length > EDGES_SHOWN
   draw($("edges"), isMany ? [...edges].sort((a, b) => isWell(a) - isWell(b)).slice(0, EDGES_SHOWN) : edges, edgeRows)
-  const total = t`${EDGES_SHOWN} of ${edges.length} edges, which have ${whole.format(sum(edges.map((one) => one.clients ?? 0)))} clients. To list all:`
+  const total = t`${EDGES_SHOWN} of ${edges.length} edges, which have ${whole.format(sum(edges.map((edge) => edge.clients ?? 0)))} clients. To list all:`
   draw($("all-edges"), isMany ? [total] : [], (text) => [text, " ", ...command("status")])
 }
 
-function edgeRows(one) {
-  const name = make("td", { title: t`version ${one.version}` }, one.node)
-  if (one.state === "vanished") return make("tr", {}, name, make("td", { className: "left mark", colSpan: 4 }, t`no report for ${age(one.silent_s)}`))
+function edgeRows(edge) {
+  const name = make("td", { title: t`version ${edge.version}` }, edge.node)
+  if (edge.state === "vanished") return make("tr", {}, name, make("td", { className: "left mark", colSpan: 4 }, t`no report for ${age(edge.silent_s)}`))
   const row = make(
     "tr", {}, name,
-    make("td", { className: one.state === "serving" ? "left" : "left mark" }, stateName(one.state)),
-    make("td", {}, shareOf(one.serving, one.processes)),
-    make("td", { className: one.late_s ? "mark" : "" }, one.lag == null ? "?" : whole.format(one.lag)),
-    make("td", {}, whole.format(one.clients)),
+    make("td", { className: edge.state === "serving" ? "left" : "left mark" }, stateName(edge.state)),
+    make("td", {}, shareOf(edge.serving, edge.processes)),
+    make("td", { className: edge.late_s ? "mark" : "" }, edge.lag == null ? "?" : whole.format(edge.lag)),
+    make("td", {}, whole.format(edge.clients)),
   )
-  return one.problems.length ? [row, noteRow(5, "soft", one.problems.join("; "))] : [row]
+  return edge.problems.length ? [row, noteRow(5, "soft", edge.problems.join("; "))] : [row]
 }
 
 /** Each node counts its own MQTT clients, and all sessions of the log. */
 function showMqtt(nodes) {
   $("mqtt").hidden = !nodes.length
-  const sessions = Math.max(0, ...nodes.map((one) => one.mqtt.sessions))
-  const clients = nodes.map((one) => t`${whole.format(one.mqtt.connections)} at ${one.node}`)
-  const online = Math.max(0, ...nodes.map((one) => one.mqtt.sessions_online))
-  const atNodes = sum(nodes.map((one) => one.mqtt.connections))
+  const sessions = Math.max(0, ...nodes.map((node) => node.mqtt.sessions))
+  const clients = nodes.map((node) => t`${whole.format(node.mqtt.connections)} at ${node.node}`)
+  const online = Math.max(0, ...nodes.map((node) => node.mqtt.sessions_online))
+  const atNodes = sum(nodes.map((node) => node.mqtt.connections))
   if (known.cluster.edges) clients.push(t`${whole.format(Math.max(0, online - atNodes))} at edges`)
   write($("mqtt"), t`MQTT sessions: ${whole.format(sessions)}. Connected: ${clients.join(", ")}.`)
 }
@@ -92,11 +92,11 @@ function showLatency(latency) {
   $("latency").hidden = !latency
   $("no-latency").hidden = Boolean(latency)
   if (!latency) return
-  const all = sum(Object.values(latency.stages).map((one) => one.ms))
+  const all = sum(Object.values(latency.stages).map((stage) => stage.ms))
   write($("took"), milliseconds(all))
   draw($("cause"), [t`Mostly, ${latency.found}. `, t`To make it faster, ${latency.advice}.`], (text) => make("span", {}, text))
   let end = 0
-  const rows = Object.entries(latency.stages).map(([name, one]) => [name, one, end, (end += one.ms / all), name === latency.blamed])
+  const rows = Object.entries(latency.stages).map(([name, stage]) => [name, stage, end, (end += stage.ms / all), name === latency.blamed])
   draw($("stages"), rows, stageRow)
 }
 

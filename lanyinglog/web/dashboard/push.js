@@ -15,13 +15,13 @@ export async function refresh() {
   const tables = await request("tables")
   const isUsed = tables.rows?.some(isOfPush)
   const replies = isUsed ? await Promise.all([request("push/status"), request("push/broadcasts", { count: BROADCASTS_SHOWN })]) : []
-  const failure = [tables, ...replies].find((one) => one.detail)
+  const failure = [tables, ...replies].find((reply) => reply.detail)
   write($("about-push"), failure && t`The figures of push are not current: ${failure.detail}`)
   if (failure) return
   const { providers = [], webhooks = [], broadcasts = [] } = Object.assign({}, ...replies)
   $("no-push").hidden = providers.length + webhooks.length + broadcasts.length > 0
   draw($("why-command"), ["why"], (subcommand) => command(subcommand, "USER"))
-  const needy = (one) => one.needs_attention || one.letters > 0 || one.missed > 0
+  const needy = (webhook) => webhook.needs_attention || webhook.letters > 0 || webhook.missed > 0
   const worst = webhooks.sort((a, b) => needy(b) - needy(a)).slice(0, WEBHOOKS_SHOWN)
   for (const [id, rows, toRows] of [["providers", providers, providerRows], ["webhooks", worst, webhookRows], ["broadcasts", broadcasts, broadcastRows]]) {
     $(`push-${id}`).hidden = !rows.length
@@ -41,42 +41,42 @@ function outcomeCells({ success_rate: rate, delay_p50_s, delay_p99_s }) {
   return [make("td", {}, rate == null ? "" : percent(rate)), make("td", {}, delay(delay_p50_s)), make("td", { className: "soft" }, delay(delay_p99_s))]
 }
 
-function providerRows(one) {
-  const { sent, delivered, opened, failed, retried, held } = one.counts
-  const kind = one.provider_kind && one.provider_kind !== one.name ? [" ", make("span", { className: "soft" }, one.provider_kind)] : []
-  const row = make("tr", {}, make("td", {}, one.name, ...kind), ...[sent, delivered, opened].map((count) => countCell(count)), ...outcomeCells(one))
+function providerRows(provider) {
+  const { sent, delivered, opened, failed, retried, held } = provider.counts
+  const kind = provider.provider_kind && provider.provider_kind !== provider.name ? [" ", make("span", { className: "soft" }, provider.provider_kind)] : []
+  const row = make("tr", {}, make("td", {}, provider.name, ...kind), ...[sent, delivered, opened].map((count) => countCell(count)), ...outcomeCells(provider))
   const failures = Object.entries({ failed, retried, held }).flatMap(([word, count]) => (count ? `${whole.format(count)} ${stateName(word)}` : []))
-  const quotas = (one.quotas ?? []).map(({ scope, until, reason }) => noteRow(7, "soft", t`holds ${scope} until ${minuteOf(until)}: ${reason}`))
-  if (one.problem) return [row, noteRow(7, "soft mark", [one.detail, ...failures].join("; ")), ...quotas]
+  const quotas = (provider.quotas ?? []).map(({ scope, until, reason }) => noteRow(7, "soft", t`holds ${scope} until ${minuteOf(until)}: ${reason}`))
+  if (provider.problem) return [row, noteRow(7, "soft mark", [provider.detail, ...failures].join("; ")), ...quotas]
   return failures.length ? [row, noteRow(7, "soft", failures.join(", ")), ...quotas] : [row, ...quotas]
 }
 
-function webhookRows(one) {
-  const counts = [countCell(one.counts.sent), countCell(one.behind), countCell(one.letters, true)]
-  const row = make("tr", {}, make("td", {}, one.name), ...counts, ...outcomeCells(one))
+function webhookRows(webhook) {
+  const counts = [countCell(webhook.counts.sent), countCell(webhook.behind), countCell(webhook.letters, true)]
+  const row = make("tr", {}, make("td", {}, webhook.name), ...counts, ...outcomeCells(webhook))
   const rows = [row]
-  if (!["nothing_new", "working"].includes(one.why)) rows.push(noteRow(7, one.needs_attention ? "soft mark" : "soft", one.words))
-  if (one.missed) rows.push(noteRow(7, "soft mark", t`retention or a full list of dead letters removed up to ${whole.format(one.missed)} undelivered messages, counting those of other topics`))
-  const limits = [one.concurrency && t`${one.concurrency} at a time`, one.rate && t`${one.rate} a second`].filter(Boolean)
+  if (!["nothing_new", "working"].includes(webhook.why)) rows.push(noteRow(7, webhook.needs_attention ? "soft mark" : "soft", webhook.words))
+  if (webhook.missed) rows.push(noteRow(7, "soft mark", t`retention or a full list of dead letters removed up to ${whole.format(webhook.missed)} undelivered messages, counting those of other topics`))
+  const limits = [webhook.concurrency && t`${webhook.concurrency} at a time`, webhook.rate && t`${webhook.rate} a second`].filter(Boolean)
   if (limits.length) rows.push(noteRow(7, "soft", t`at most ${limits.join(", ")}`))
-  if (one.retrying && one.why !== "paused") {
-    rows.push(noteRow(7, "soft", t`To see why:`, " ", ...command("webhook attempts", one.name)))
-    rows.push(noteRow(7, "soft", t`To try now:`, " ", ...command("webhook retry", one.name)))
+  if (webhook.retrying && webhook.why !== "paused") {
+    rows.push(noteRow(7, "soft", t`To see why:`, " ", ...command("webhook attempts", webhook.name)))
+    rows.push(noteRow(7, "soft", t`To try now:`, " ", ...command("webhook retry", webhook.name)))
   }
   return rows
 }
 
-function broadcastRows(one) {
-  let state = one.waits_until ? t`${stateName(one.state)} until ${minuteOf(one.waits_until)}` : broadcastState(one)
-  if (one.state === "scheduled") state = t`scheduled for ${minuteOf(one.at)}`
-  const users = one.members != null && one.released < one.selected ? shareOf(one.released, one.selected) : whole.format(one.released)
-  const cells = [make("td", { className: "left state" }, state), make("td", {}, users), ...[one.sent, one.delivered, one.opened].map((count) => countCell(count))]
-  const variants = one.variants.map(({ title, users, opened }, index) => {
-    const result = t`: ${whole.format(opened)} of ${whole.format(users)} opened` + (index === one.best ? t`, chosen` : "")
-    return make("div", {}, make("bdi", {}, `“${title}”`), one.variants.length > 1 ? result : "")
+function broadcastRows(broadcast) {
+  let state = broadcast.waits_until ? t`${stateName(broadcast.state)} until ${minuteOf(broadcast.waits_until)}` : broadcastState(broadcast)
+  if (broadcast.state === "scheduled") state = t`scheduled for ${minuteOf(broadcast.at)}`
+  const users = broadcast.members != null && broadcast.released < broadcast.selected ? shareOf(broadcast.released, broadcast.selected) : whole.format(broadcast.released)
+  const cells = [make("td", { className: "left state" }, state), make("td", {}, users), ...[broadcast.sent, broadcast.delivered, broadcast.opened].map((count) => countCell(count))]
+  const variants = broadcast.variants.map(({ title, users, opened }, index) => {
+    const result = t`: ${whole.format(opened)} of ${whole.format(users)} opened` + (index === broadcast.best ? t`, chosen` : "")
+    return make("div", {}, make("bdi", {}, `“${title}”`), broadcast.variants.length > 1 ? result : "")
   })
-  const row = make("tr", {}, make("td", { title: one.id }, one.audience === "*" ? t`all users` : one.audience), ...cells)
-  return [row, noteRow(6, "soft", ...variants, one.lift ? liftOf(one.lift) : "")]
+  const row = make("tr", {}, make("td", { title: broadcast.id }, broadcast.audience === "*" ? t`all users` : broadcast.audience), ...cells)
+  return [row, noteRow(6, "soft", ...variants, broadcast.lift ? liftOf(broadcast.lift) : "")]
 }
 
 function liftOf({ verdict, estimate, low, high }) {

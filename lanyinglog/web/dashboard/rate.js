@@ -15,7 +15,7 @@ let newest = new Map() // the highest seq that any node has reported, by log
 export function count(reply) {
   const { cluster } = known
   const before = newest
-  newest = new Map((reply.logs ?? []).map((one) => [one.log, one.last_seq])).set("main", Math.max(...reply.nodes.map((one) => one.last_seq)))
+  newest = new Map((reply.logs ?? []).map((log) => [log.log, log.last_seq])).set("main", Math.max(...reply.nodes.map((node) => node.last_seq)))
   if (cluster?.cluster !== reply.cluster) {
     bins = JSON.parse(storage[`chart ${reply.cluster}`] ?? "[]")
     return
@@ -41,10 +41,10 @@ function totals(lists) {
 
 export function showRate() {
   const { cluster } = known
-  const rate = (some) => sum(some.map((one) => one.count)) / (sum(some.map((one) => one.seconds)) || 1)
+  const rate = (some) => sum(some.map((bin) => bin.count)) / (sum(some.map((bin) => bin.seconds)) || 1)
   const now = Math.floor(cluster.time / BIN_S)
-  bins = bins.filter((one) => one.at > now - BINS)
-  const peak = Math.max(0, ...bins.map((one) => rate([one])))
+  bins = bins.filter((bin) => bin.at > now - BINS)
+  const peak = Math.max(0, ...bins.map((bin) => rate([bin])))
   write($("rate"), short(rate(bins.slice(-2))))
   const total = sum([...newest.values()])
   write($("total"), cluster.logs ? t`${whole.format(total)} in total, in ${cluster.logs.length} logs` : t`${whole.format(total)} in total` + topicCount(cluster.topic_count))
@@ -53,8 +53,8 @@ export function showRate() {
   $("about-chart").hidden = isWhole
   const quiet = cluster.last_message_time && !cluster.logs ? t`last message: ${clock(cluster.last_message_time * 1000)}` : total ? "" : t`none yet`
   write($("peak"), peak ? (isWhole ? t`peak ${short(peak)}` : t`peak ${short(peak)} since opening`) : quiet)
-  draw($("chart"), bins.filter((one) => one.count).map((one) => [BINS - 1 + one.at - now, rate([one]) / peak]), bar)
-  const topics = totals(bins.map((one) => one.topics))
+  draw($("chart"), bins.filter((bin) => bin.count).map((bin) => [BINS - 1 + bin.at - now, rate([bin]) / peak]), bar)
+  const topics = totals(bins.map((bin) => bin.topics))
   const busiest = topics.sort((a, b) => b[1] - a[1]).slice(0, 5)
   draw($("topics"), busiest.map(([name, part]) => [name, Math.round(part), part / busiest[0][1]]), topicRow)
 }

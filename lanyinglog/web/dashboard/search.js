@@ -19,7 +19,7 @@ export function closeSearch() {
 }
 
 function matches({ key, payload = "" }, wanted) {
-  return [key ?? "", readable(key ?? ""), payload, readableText(payload)].some((one) => one.toLowerCase().includes(wanted))
+  return [key ?? "", readable(key ?? ""), payload, readableText(payload)].some((text) => text.toLowerCase().includes(wanted))
 }
 
 /** Lists up to `SHOWN` matches in `source`, oldest first. Only they and one page are in memory. */

@@ -13,7 +13,7 @@ const ROWS_SHOWN = 50
 export const REFRESH_MS = 5000
 
 const askRows = newestOnly()
-export const isOfPush = (one) => one.table.startsWith("push.")
+export const isOfPush = (stat) => stat.table.startsWith("push.")
 
 /** Shows one page of rows, which the node has filtered by the viewer's rights. */
 export async function open({ table, prefix = "", after = "" }) {
@@ -32,7 +32,7 @@ export async function open({ table, prefix = "", after = "" }) {
 export async function refresh() {
   const { rows, detail } = await request("tables")
   if (!rows) return draw($("about-tables"), [capital(detail)], String)
-  draw($("known-tables"), rows.map((one) => one.table), (name) => make("option", { value: name }))
+  draw($("known-tables"), rows.map((row) => row.table), (name) => make("option", { value: name }))
   const byName = (a, b) => a.table.localeCompare(b.table)
   const ofPush = rows.filter(isOfPush)
   $("with-push-tables").hidden = !ofPush.length

@@ -30,7 +30,7 @@ export function setTail(wanted) {
 
 export function resume() {
   isPaused = false
-  if (tail) for (const one of $("messages").querySelectorAll("[open]")) one.open = false
+  if (tail) for (const details of $("messages").querySelectorAll("[open]")) details.open = false
   syncStream()
 }
 

@@ -42,9 +42,9 @@ export async function collect(make: (write: Batch & Transaction) => unknown): Pr
   const drafts: Draft[] = []
   const conditions: Condition[] = []
   let isOpen = true
-  const append = <T>(list: T[], one: T) => {
+  const append = <T>(list: T[], item: T) => {
     if (!isOpen) throw badRequest("the function of this batch or transaction has ended: await all that it starts")
-    list.push(one)
+    list.push(item)
   }
   const add: Batch["add"] = (...message) => append(drafts, draftOf(...message))
   try {
@@ -61,8 +61,8 @@ export async function collect(make: (write: Batch & Transaction) => unknown): Pr
       delete: (table, key, options?: object) => append(drafts, changeDraft({ ...options, table, key, delete: true })),
       notify: (...message) => add(...notification(...message)),
       addToRoom: (room, users, options = {}) =>
-        membershipDrafts(room, users, options).forEach((one) => append(drafts, one)),
-      removeFromRoom: (room, users) => membershipDrafts(room, users).forEach((one) => append(drafts, one)),
+        membershipDrafts(room, users, options).forEach((draft) => append(drafts, draft)),
+      removeFromRoom: (room, users) => membershipDrafts(room, users).forEach((draft) => append(drafts, draft)),
       requireRow: (table, key, seq) => append(conditions, checkCondition({ table, key, seq })),
       requireLastSeq: (filter, seq) => append(conditions, checkCondition({ filter, seq })),
     })

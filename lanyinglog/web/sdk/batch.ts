@@ -88,31 +88,31 @@ export function draftOf(topic: string, payload: Payload, options: MessageOptions
   // A Map, a Date or an ArrayBuffer would lose its content as JSON.
   const isJson = /^.object (Object|Array)]/.test({}.toString.call(payload))
   const content = bytesOf(isJson ? JSON.stringify(payload) : payload)
-  const one = { topic, payload: content, key: key == null ? null : bytesOf(key), headers: null } as Draft
+  const draft = { topic, payload: content, key: key == null ? null : bytesOf(key), headers: null } as Draft
   const texts = Object.entries(headers ?? {}).flat()
   // Encoding replaces a lone surrogate, which could make two header names equal and the run undecodable.
   if (
     texts.length > 2 * HEADERS_MAX ||
-    [topic, ...texts].some((one) => typeof one !== "string" || /[\ud800-\udfff]/u.test(one))
+    [topic, ...texts].some((text) => typeof text !== "string" || /[\ud800-\udfff]/u.test(text))
   )
     throw badBatch(`a topic and up to ${HEADERS_MAX} headers must be text`)
-  if (texts.length) one.headers = pack(headers)
+  if (texts.length) draft.headers = pack(headers)
   const hasType = texts.some((name, index) => index % 2 === 0 && /^content-type$/i.test(name))
   const type =
     !hasType && texts.length < 2 * HEADERS_MAX && (isJson ? "application/json" : typeof payload === "string" && TEXT)
-  const size = content.length + (one.key?.length ?? 0) + toBytes(topic).length + RUN_HEAD_BYTES + 13
-  if (type === TEXT) one.untyped = one.headers
-  if (type) one.headers = type === TEXT && !texts.length ? TEXT_HEADERS : pack({ ...headers, "content-type": type })
-  one.bytes = size + (one.headers?.length ?? 0)
+  const size = content.length + (draft.key?.length ?? 0) + toBytes(topic).length + RUN_HEAD_BYTES + 13
+  if (type === TEXT) draft.untyped = draft.headers
+  if (type) draft.headers = type === TEXT && !texts.length ? TEXT_HEADERS : pack({ ...headers, "content-type": type })
+  draft.bytes = size + (draft.headers?.length ?? 0)
   // Checked before anything is queued, so that a list gets no hole.
-  if (size + (leastHeaders(one)?.length ?? 0) + BATCH_HEAD_BYTES > BATCH_BYTES_MAX)
+  if (size + (leastHeaders(draft)?.length ?? 0) + BATCH_HEAD_BYTES > BATCH_BYTES_MAX)
     throw badBatch("a message exceeds 1 MiB")
-  return one
+  return draft
 }
 
 export function encodeRun(drafts: Draft[]): Uint8Array {
   const column = (name: "payload" | "key" | "headers") =>
-    drafts.some((one) => one[name]) ? drafts.map((one) => one[name]) : []
+    drafts.some((draft) => draft[name]) ? drafts.map((draft) => draft[name]) : []
   const keys = column("key")
   const maps = column("headers")
   const columns = (keys.length ? KEYS : 0) | (maps.length ? HEADERS : 0)
@@ -143,8 +143,8 @@ export function encodeRuns(drafts: Draft[]): Uint8Array[] {
   }
   // Older releases sent text without a content type, and what fitted into a batch then must still fit.
   const isTooLarge = runs.reduce((size, run) => size + run.length, BATCH_HEAD_BYTES) > BATCH_BYTES_MAX
-  if (!isTooLarge || drafts.every((one) => one.untyped === undefined)) return runs
-  return encodeRuns(drafts.map((one) => ({ ...one, headers: leastHeaders(one), untyped: undefined })))
+  if (!isTooLarge || drafts.every((draft) => draft.untyped === undefined)) return runs
+  return encodeRuns(drafts.map((draft) => ({ ...draft, headers: leastHeaders(draft), untyped: undefined })))
 }
 
 export const hasConditions = (batch: Uint8Array) => !!(batch[1] & HAS_CONDITIONS)
@@ -207,7 +207,7 @@ function storedHeaders(packed: Uint8Array): Headers {
   try {
     const found = unpack(packed) as Headers
     const isMap = Object.getPrototypeOf(found) === Object.prototype
-    return isMap && Object.values(found).every((one) => typeof one === "string") ? found : {}
+    return isMap && Object.values(found).every((value) => typeof value === "string") ? found : {}
   } catch {
     return {}
   }
@@ -229,5 +229,8 @@ export function checkFilter(filter: string): string {
  */
 export function topicToken(name: string): string {
   if (!name) throw new LanyingError("bad_topic", "the user name is empty")
-  return encodeURIComponent(name).replace(/[^\w%-]/g, (one) => "%" + one.charCodeAt(0).toString(16).toUpperCase())
+  return encodeURIComponent(name).replace(
+    /[^\w%-]/g,
+    (character) => "%" + character.charCodeAt(0).toString(16).toUpperCase(),
+  )
 }

@@ -145,9 +145,9 @@ export interface TableStat {
 }
 
 const draftsOf = (items: Iterable<BatchItem>) =>
-  Array.from(items, (one) => {
-    if ("table" in one) return changeDraft(one)
-    if (Symbol.iterator in one) return draftOf(...one)
+  Array.from(items, (item) => {
+    if ("table" in item) return changeDraft(item)
+    if (Symbol.iterator in item) return draftOf(...item)
     throw badRequest("a message of a batch is [topic, payload, options], and a put is { table, key, value }")
   })
 
@@ -162,7 +162,7 @@ export async function connect(servers?: string | string[], options: ConnectOptio
   setUp(options.platform)
   const addresses = String(servers ?? defaultServer())
     .split(",")
-    .map((one) => one.trim().replace(/^http/, "ws").replace(/\/$/, ""))
+    .map((address) => address.trim().replace(/^http/, "ws").replace(/\/$/, ""))
   for (const address of addresses)
     if (!(isWeb(address) || (hasTcp() && /:\d+$/.test(address))))
       throw badRequest(`a server is ws://host:port, or in Node.js host:port, not ${address}`)
@@ -268,7 +268,7 @@ export class Client {
       parts.map((part) => this._send(part, options, [], call).catch((error: Error) => error)),
     )
     const acks = results.filter(Array.isArray).flat() as Ack[]
-    const failed = results.find((one) => !Array.isArray(one)) as Error | undefined
+    const failed = results.find((result) => !Array.isArray(result)) as Error | undefined
     if (failed) throw acks.length ? outcomeUnknown(`partly stored: ${failed.message}`) : failed
     return acks
   }
@@ -391,7 +391,7 @@ export class Client {
         after = lastOf(rows)?.id
         more = page.more
       }
-    return found.sort((one, other) => Number(BigInt(one.due) - BigInt(other.due)))
+    return found.sort((message, other) => Number(BigInt(message.due) - BigInt(other.due)))
   }
 
   /** Subscribes to the matching topics: no gaps or duplicates across failovers, and in order within each log. */

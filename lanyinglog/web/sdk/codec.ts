@@ -64,25 +64,26 @@ export function pack(value: unknown): Uint8Array {
     parts.push(bytes)
     if (data) parts.push(data)
   }
-  const add = (one: any): void => {
-    if (one == null || typeof one === "boolean") head(one == null ? 0 : one ? 3 : 2, 0xc0, 4, 0)
-    else if (typeof one === "string") {
-      const text = toBytes(one)
+  const add = (item: any): void => {
+    if (item == null || typeof item === "boolean") head(item == null ? 0 : item ? 3 : 2, 0xc0, 4, 0)
+    else if (typeof item === "string") {
+      const text = toBytes(item)
       head(text.length, 0xa0, 32, 0xdb, text)
-    } else if (one instanceof Uint8Array) head(one.length, 0, 0, 0xc6, one)
-    else if (Array.isArray(one)) {
-      head(one.length, 0x90, 16, 0xdd)
-      one.forEach(add)
-    } else if (typeof one === "object") {
-      const pairs = Object.entries(one).filter(([, value]) => value !== undefined)
+    } else if (item instanceof Uint8Array) head(item.length, 0, 0, 0xc6, item)
+    else if (Array.isArray(item)) {
+      head(item.length, 0x90, 16, 0xdd)
+      item.forEach(add)
+    } else if (typeof item === "object") {
+      const pairs = Object.entries(item).filter(([, value]) => value !== undefined)
       head(pairs.length, 0x80, 16, 0xdf)
       pairs.flat().forEach(add)
-    } else if (/\D/.test(one) || one >= 2 ** 63) throw badRequest(`a number must be whole, from 0 to 2^63, not ${one}`)
-    else if (one < 128) head(Number(one), 0, 128, 0)
+    } else if (/\D/.test(item) || item >= 2 ** 63)
+      throw badRequest(`a number must be whole, from 0 to 2^63, not ${item}`)
+    else if (item < 128) head(Number(item), 0, 128, 0)
     else {
       const bytes = new Uint8Array(9)
       bytes[0] = 0xcf
-      viewOf(bytes).setBigUint64(1, BigInt(one))
+      viewOf(bytes).setBigUint64(1, BigInt(item))
       parts.push(bytes)
     }
   }

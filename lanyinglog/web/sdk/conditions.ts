@@ -97,15 +97,18 @@ export async function writeIf<T>(
   if (!conditions.length) return write()
   if (!drafts.length) throw badRequest("conditions need something to guard: add a message, a put or a delete")
   if (conditions.length > CONDITIONS_MAX) throw badRequest(`a batch may have at most ${CONDITIONS_MAX} conditions`)
-  const items = conditions.map((one) => [
-    ...("filter" in one ? [one.filter, null] : [one.table, one.key]),
-    ...("by" in one ? ["increment", one.by, one.min] : [one.seq, seen.eraOf(one.seq)]),
+  const items = conditions.map((condition) => [
+    ...("filter" in condition ? [condition.filter, null] : [condition.table, condition.key]),
+    ...("by" in condition ? ["increment", condition.by, condition.min] : [condition.seq, seen.eraOf(condition.seq)]),
   ])
   try {
     return await write(pack([items, attempt]))
   } catch (error) {
     // Releases before increments refuse one with these words.
-    if (conditions.some((one) => "by" in one) && `${error}`.includes("conditions of the batch are malformed"))
+    if (
+      conditions.some((condition) => "by" in condition) &&
+      `${error}`.includes("conditions of the batch are malformed")
+    )
       throw new LanyingError("unsupported_version", "increments need an upgrade of all nodes and edges", "definite")
     if (!isRefusal(error)) throw error
     if (error.code !== "conflict") throw new UnverifiableCondition(error, conditions)

@@ -151,7 +151,7 @@ class Fse {
       if (share === 0)
         for (let zeros = 3; zeros === 3;) {
           zeros = bits(2)
-          for (let one = 0; one < zeros; one++) shares.push(0)
+          for (let zero = 0; zero < zeros; zero++) shares.push(0)
         }
     }
     if (left !== 0 || index > 8 * data.length) throw damaged()
@@ -192,13 +192,13 @@ function readHuffman(data: Uint8Array): [Huffman, number] {
   if (data[0] < 128) {
     const [table, at] = Fse.read(data.subarray(0, end), 1, 6)
     const bits = new Bits(data.subarray(at, end))
-    let [one, other] = [new States(table, bits), new States(table, bits)]
+    let [current, other] = [new States(table, bits), new States(table, bits)]
     while (bits.left >= 0 && weights.length < 255) {
-      weights.push(one.symbol)
-      one.go()
-      ;[one, other] = [other, one]
+      weights.push(current.symbol)
+      current.go()
+      ;[current, other] = [other, current]
     }
-    weights.push(one.symbol)
+    weights.push(current.symbol)
   } else {
     const count = data[0] - 127
     end = 1 + ((count + 1) >> 1)
@@ -211,8 +211,8 @@ function readHuffman(data: Uint8Array): [Huffman, number] {
   const found = { log, symbols: new Uint8Array(1 << log), counts: new Uint8Array(1 << log) }
   let at = 0
   for (let weight = 1; weight <= log; weight++)
-    weights.forEach((one, symbol) => {
-      if (one !== weight) return
+    weights.forEach((symbolWeight, symbol) => {
+      if (symbolWeight !== weight) return
       const stop = at + (1 << (weight - 1))
       found.symbols.fill(symbol, at, stop)
       found.counts.fill(log + 1 - weight, at, stop)

@@ -10,11 +10,11 @@ export const SEQ_MAX = Infinity
 const CONFIRMED_MAX = 65_536
 
 /** The last seq that both logs share: 0 for none, `SEQ_MAX` if one continues the other. */
-function sharedThrough(one: Lineage, other: Lineage): number {
-  for (let index = one.length - 1; index >= 0; index--) {
-    const there = other.findIndex(([id]) => id === one[index][0])
+function sharedThrough(lineage: Lineage, other: Lineage): number {
+  for (let index = lineage.length - 1; index >= 0; index--) {
+    const there = other.findIndex(([id]) => id === lineage[index][0])
     if (there >= 0) {
-      const nexts = [one[index + 1], other[there + 1]].filter((era) => era)
+      const nexts = [lineage[index + 1], other[there + 1]].filter((era) => era)
       return Math.min(...nexts.map(([, firstSeq]) => firstSeq - 1)) // `SEQ_MAX` if there is none
     }
   }
@@ -32,9 +32,9 @@ export function sharedWith(known: Lineage | null, reported: Lineage): number | n
   return sharedThrough(known.length ? known : reported.slice(0, 1), reported)
 }
 
-/** Whether `other` was restored from a backup of `one`. */
-export const continues = (one: Lineage, other: Lineage): boolean =>
-  one.length > 0 && other.slice(0, -1).some(([id]) => id === lastOf(one)![0])
+/** Whether `other` was restored from a backup of `original`. */
+export const continues = (original: Lineage, other: Lineage): boolean =>
+  original.length > 0 && other.slice(0, -1).some(([id]) => id === lastOf(original)![0])
 
 export const rewound = (read: number, shared: number) =>
   new LanyingError(

@@ -110,7 +110,7 @@ export class Logs {
 
   /** Yields each log, or each of `filters`, also those that the client learns of meanwhile. */
   *each(filters?: string[]): Generator<string> {
-    const next = () => (filters ? this.routes.logsOf(filters) : this.routes.names).find((one) => !seen.has(one))
+    const next = () => (filters ? this.routes.logsOf(filters) : this.routes.names).find((name) => !seen.has(name))
     const seen = new Set<string>()
     for (let log; (log = next()); seen.add(log)) yield log
   }

@@ -38,7 +38,7 @@ export function replyDraft(request: Pick<Message, "headers">, payload: Payload, 
   const matches =
     (topic[0] !== "$" || allow[0] === "$") &&
     (lastOf(wanted) === ">" ? tokens.length >= wanted.length : tokens.length === wanted.length) &&
-    wanted.every((one, at) => one === "*" || one === ">" || one === tokens[at])
+    wanted.every((token, at) => token === "*" || token === ">" || token === tokens[at])
   if (!matches) throw badRequest(`the request wants its reply on ${topic}, which does not match ${allow}`)
   return draftOf(topic, payload, {
     headers: correlation === undefined ? headers : { ...headers, [CORRELATION_DATA]: correlation },

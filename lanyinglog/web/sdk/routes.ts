@@ -22,12 +22,12 @@ export const isDead = (filter: string) => filter.startsWith("$dead.")
 const isWild = (token: string) => token === "*" || token === ">"
 
 /** Whether a topic exists that matches both filters. */
-function overlap(one: Tokens, other: Tokens): boolean {
-  for (let at = 0; at < one.length && at < other.length; at++) {
-    if (one[at] === ">" || other[at] === ">") return true
-    if (one[at] !== other[at] && one[at] !== "*" && other[at] !== "*") return false
+function overlap(tokens: Tokens, other: Tokens): boolean {
+  for (let at = 0; at < tokens.length && at < other.length; at++) {
+    if (tokens[at] === ">" || other[at] === ">") return true
+    if (tokens[at] !== other[at] && tokens[at] !== "*" && other[at] !== "*") return false
   }
-  return one.length === other.length
+  return tokens.length === other.length
 }
 
 const covers = (wide: Tokens, narrow: Tokens) =>
@@ -62,25 +62,25 @@ export class Routes {
     readonly logs: LogInfo[] = [],
     readonly version = 0,
   ) {
-    this.names = [MAIN, ...logs.map((one) => one.name)]
-    this._patterns = logs.flatMap((one) => one.filters.map((filter) => [one, tokensOf(filter)] as [LogInfo, Tokens]))
+    this.names = [MAIN, ...logs.map((log) => log.name)]
+    this._patterns = logs.flatMap((log) => log.filters.map((filter) => [log, tokensOf(filter)] as [LogInfo, Tokens]))
   }
 
   get(name: string): LogInfo | undefined {
-    return this.logs.find((one) => one.name === name)
+    return this.logs.find((log) => log.name === name)
   }
 
   /** The log that stores `topic`. */
   logOf(topic: string): string {
     const tokens = tokensOf(topic)
-    const found = this._patterns.find(([one, pattern]) => overlap(pattern, tokens) && isInPart(one, pattern, tokens))
+    const found = this._patterns.find(([log, pattern]) => overlap(pattern, tokens) && isInPart(log, pattern, tokens))
     return found?.[0].name ?? MAIN
   }
 
   /** The one log of all `messages`. Throws `bad_request` with both names if they are in two. */
   _logOfBatch(messages: { topic: string }[]): string {
     if (!this.logs.length || !messages.length) return MAIN
-    const [first, ...others] = new Set(messages.map((one) => one.topic))
+    const [first, ...others] = new Set(messages.map((message) => message.topic))
     const log = this.logOf(first)
     const other = others.find((topic) => this.logOf(topic) !== log)
     if (other === undefined) return log
@@ -94,7 +94,7 @@ export class Routes {
     const found = new Set(filters.some(isDead) ? this.names : [])
     for (const asked of filters.map(tokensOf)) {
       const met = this._patterns.filter(([, pattern]) => overlap(pattern, asked))
-      for (const [one, pattern] of met) if (isInPart(one, pattern, asked)) found.add(one.name)
+      for (const [log, pattern] of met) if (isInPart(log, pattern, asked)) found.add(log.name)
       const patterns = met.map(([, pattern]) => pattern)
       if (!isCovered(asked, patterns)) found.add(MAIN)
     }

@@ -79,10 +79,10 @@ export function checkKey(key: string, least = 1): string {
 }
 
 /** Compares keys as nodes do, by their UTF-8. JavaScript's own order differs beyond U+FFFF. */
-export function compareKeys(one: string, other: string): number {
+export function compareKeys(key: string, other: string): number {
   let at = 0
-  while (at < one.length && one[at] === other[at]) at++
-  return (one.codePointAt(at) ?? -1) - (other.codePointAt(at) ?? -1)
+  while (at < key.length && key[at] === other[at]) at++
+  return (key.codePointAt(at) ?? -1) - (other.codePointAt(at) ?? -1)
 }
 
 /** The validated message for `change`. */

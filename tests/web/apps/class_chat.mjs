@@ -12,7 +12,7 @@ export async function classChat({ connect, roomTopic }, servers, options, ask) {
 
   let failure
   const read = async (feed, take) => {
-    for await (const one of feed) await take(one)
+    for await (const item of feed) await take(item)
   }
   const follow = (feed, take) => read(feed, take).catch((error) => (failure = error))
   const pause = () => new Promise((resolve) => setTimeout(resolve, 100))
@@ -28,14 +28,14 @@ export async function classChat({ connect, roomTopic }, servers, options, ask) {
   const { device, secret } = await client.push.register("console", "phone", { zone: "Asia/Shanghai", language: "zh" })
   while (!(await client.push.devices()).length) await pause() // the secret is valid once a pusher has applied it
   const page = await client.history(fill("class.{room}.*"), { limit: 1000 })
-  seen.chat.push(...page.messages.map((one) => one.text))
+  seen.chat.push(...page.messages.map((message) => message.text))
   const chat = client.subscribe(fill("class.{room}.*"), { start: page.next, remember: "chat" })
   const typing = client.subscribe(fill("class-typing.{room}.*"), { start: "new" })
   await typing.ready()
-  follow(chat, (one) => seen.chat.push(one.text))
-  follow(typing, (one) => seen.typing.push(one.text))
-  follow(client.rooms.watch({ room: "三年级" }), (one) => seen.members.push(one.user))
-  follow(client.presence(fill("class.{room}.*")), (one) => seen.online.push(one.user))
+  follow(chat, (message) => seen.chat.push(message.text))
+  follow(typing, (message) => seen.typing.push(message.text))
+  follow(client.rooms.watch({ room: "三年级" }), (member) => seen.members.push(member.user))
+  follow(client.presence(fill("class.{room}.*")), (change) => seen.online.push(change.user))
   follow(client.push.inbox({ onRemoved: (id) => seen.removed.push(id) }), (entry) =>
     seen.inbox.push(entry.title) % 2 ? entry.confirm() : client.push.report(entry.id, "opened", { secret }),
   )

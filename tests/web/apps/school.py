@@ -31,7 +31,7 @@ def open_school(directory: Path) -> Iterator[School]:
     try:
         assert cluster.start().code == 0
         assert run("provider", "add", "console", "--dir", str(directory)).code == 0
-        with lanyinglog.sync.connect([f"127.0.0.1:{cluster.port + one}" for one in range(3)], timeout=60) as client:
+        with lanyinglog.sync.connect([f"127.0.0.1:{cluster.port + index}" for index in range(3)], timeout=60) as client:
             client.ask("log_create", name="class-typing", filters=["class-typing.>"])
             client.rooms.add_many((ROOM, user, role) for user, role in CLASSROOM["ROOMS"][ROOM].items())
             yield School(cluster, client)
@@ -42,7 +42,7 @@ def open_school(directory: Path) -> Iterator[School]:
 class School:
     def __init__(self, cluster: Cluster, client: lanyinglog.sync.Client) -> None:
         self._cluster, self._client = cluster, client
-        self._ports = [cluster.port + 200 + one for one in range(3)]
+        self._ports = [cluster.port + 200 + index for index in range(3)]
         self._topics: list[str] = []
         everything = {right: [">"] for right in ("publish", "subscribe", "groups", "table_read")}
         everything["publish"].append("$push.notify")

@@ -14,7 +14,7 @@ async function open(options, given = servers, code = source) {
   return [await app.lanyinglog.connect(given, { token, platform: app.wx, timeout: 60, ...options }), app]
 }
 const next = async (feed) => (await feed.next()).value
-const same = (one, other) => assert.equal(JSON.stringify(one), JSON.stringify(other))
+const same = (actual, expected) => assert.equal(JSON.stringify(actual), JSON.stringify(expected))
 async function textsOf(client, topic) {
   const texts = []
   for await (const { text } of client.subscribe(topic, { until: "last" })) texts.push(text)
@@ -130,10 +130,10 @@ const CASES = {
   async "phones with equal random numbers lose no message"() {
     const at = new Date(Date.now() + 3_600_000)
     for (const name of ["one", "other"]) await (await open())[0].publish("twins", name)
-    const [[one], [other]] = [await open(), await open()]
-    await Promise.all([one.log("main"), one, other].map((client) => client.publishLater("twins", "later", { at })))
-    same(await textsOf(one, "twins"), ["one", "other"])
-    assert.equal((await one.delayed("twins")).length, 3)
+    const [[phone], [other]] = [await open(), await open()]
+    await Promise.all([phone.log("main"), phone, other].map((client) => client.publishLater("twins", "later", { at })))
+    same(await textsOf(phone, "twins"), ["one", "other"])
+    assert.equal((await phone.delayed("twins")).length, 3)
     const [unseeded] = await open({ timeout: Infinity }, servers, source.replace('"seed"', '"unknown"'))
     await assert.rejects(unseeded.publish("twins", "lost"), /no random bytes.*upgrade the cluster/)
   },
@@ -227,9 +227,9 @@ const CASES = {
       setItem: (key, value) => new Promise((resolve) => writes.push(() => resolve(stored.set(key, value)))),
     }
     const subscribe = (client) => client.subscribe("saved", { remember: "feed" })
-    for (const one of [client, (await open({ storage }))[0]]) {
-      for await (const message of subscribe(one)) if (message.text === "3") break
-      assert.equal((await next(subscribe(one))).text, "3")
+    for (const reader of [client, (await open({ storage }))[0]]) {
+      for await (const message of subscribe(reader)) if (message.text === "3") break
+      assert.equal((await next(subscribe(reader))).text, "3")
     }
     for (; writes.length; await nextTurn()) writes.pop()() // the newest write ends first
     same([...stored], [...app.storage])

@@ -47,7 +47,7 @@ _PUSH_MANAGER = """{
   }
   PushManager.prototype.subscribe = async function ({ applicationServerKey: key }) {
     if (typeof key === "string")
-      key = [...atob(key.replaceAll("-", "+").replaceAll("_", "/"))].map((one) => one.charCodeAt(0))
+      key = [...atob(key.replaceAll("-", "+").replaceAll("_", "/"))].map((character) => character.charCodeAt(0))
     await (await store()).put("/", Response.json({ key: [...key], channel: crypto.randomUUID() }))
     return this.getSubscription()
   }
@@ -65,7 +65,7 @@ class Firefox:
         self._profile, self._origin, self._relay, self._port = profile, origin, relay, free_port(nodes=1)
         preferences = _PREFERENCES | {"marionette.port": self._port, "dom.push.serverURL": f"ws://{relay.address}/"}
         (profile / "user.js").write_text(
-            "".join(f"user_pref({json.dumps(one)[1:-1]});\n" for one in preferences.items())
+            "".join(f"user_pref({json.dumps(preference)[1:-1]});\n" for preference in preferences.items())
         )
 
     def start(self) -> None:

@@ -21,7 +21,7 @@ from web.peers.relay import Relay
 
 import lanyinglog.sync
 
-TITLES = "[...document.querySelectorAll('#unread b')].map((one) => one.textContent)"
+TITLES = "[...document.querySelectorAll('#unread b')].map((title) => title.textContent)"
 HEADING = "document.querySelector('h1').textContent"
 ON_SCREEN = "(await (await navigator.serviceWorker.getRegistration('/lanyinglog-push/')).getNotifications())"
 UNWOKEN = {"ttl": 7_200, "wake_after": 3_600}
@@ -70,7 +70,7 @@ class Site:
 
     def devices(self, user):
         assert self.client.push.prefer(user, wait=WAIT_S_MAX)  # applied after the browser's changes
-        return [one.id for one in self.client.push.devices(user)]
+        return [device.id for device in self.client.push.devices(user)]
 
     def send(self, user, title):
         """Returns when the push service has the notification."""
@@ -83,7 +83,7 @@ class Site:
         while self.relay.pushes:
             self.browser.deliver(*self.relay.pushes.pop(0))
         wait_for_receipt(self.cluster, id, "delivered")
-        return self.browser.run(self.browser.home, f"return {ON_SCREEN}.map((one) => one.title)")
+        return self.browser.run(self.browser.home, f"return {ON_SCREEN}.map((shown) => shown.title)")
 
 
 @pytest.fixture(scope="module", params=[Firefox, Chromium])

@@ -57,7 +57,7 @@ export class GroupSearch {
     const { routes } = this._logs
     if (this._only) return [this._only]
     if (!this._filters.length) return routes.names.filter((log) => !this._lacking.has(log))
-    const logs = routes.logsOf(this._filters.filter((one) => typeof one === "string" && !isDead(one)))
+    const logs = routes.logsOf(this._filters.filter((filter) => typeof filter === "string" && !isDead(filter)))
     if (logs[1] && logs[0] !== MAIN)
       throw badRequest(`a group reads one log, but the filters of ${this._group} span the logs ${logs.join(" and ")}`)
     return [logs[0] ?? MAIN]

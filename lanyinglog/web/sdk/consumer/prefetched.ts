@@ -72,7 +72,7 @@ export class PrefetchedJobs {
     job._maxDeliver = this._maxDeliver
     if (run.deliveries > 1 && !this._fences) this._unverified.add(job)
     this._addReady(job)
-    for (const one of successors) if (one.seq > seq) this._addReady(one)
+    for (const successor of successors) if (successor.seq > seq) this._addReady(successor)
   }
 
   /** Appends `job`, or moves it to the end. */
@@ -129,7 +129,7 @@ export class PrefetchedJobs {
   }
 
   _release(jobs: Job[]): void {
-    for (const job of jobs.sort((one, other) => one.seq - other.seq)) {
+    for (const job of jobs.sort((job, other) => job.seq - other.seq)) {
       this._removeReady(job)
       this._refuse(job.seq, job.lane)
     }

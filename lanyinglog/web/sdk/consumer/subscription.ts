@@ -84,7 +84,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
       throw badRequest("`remember` needs a browser, or a `storage` with getItem and setItem")
     const filters = (this._filters = [filter].flat())
     // A node closes the shared connection for invalid filters, and a page would retry forever.
-    const isText = filters.every((one) => typeof one === "string")
+    const isText = filters.every((filter) => typeof filter === "string")
     if (!filters.length || filters.length > FILTERS_MAX || !isText)
       throw badRequest(`a subscription has 1 to ${FILTERS_MAX} filters, which are text of up to 255 bytes`)
     filters.forEach(checkFilter)

@@ -52,7 +52,8 @@ export const groupOptions = (filter: string | string[] | undefined, given: Group
   filters: filter && [filter].flat().map(checkFilter),
   ack_timeout_s: given.ackTimeout,
   max_deliver: given.maxDeliver,
-  backoff_ms: given.backoff === undefined ? undefined : [given.backoff].flat().map((one) => Math.round(1000 * one)),
+  backoff_ms:
+    given.backoff === undefined ? undefined : [given.backoff].flat().map((seconds) => Math.round(1000 * seconds)),
 })
 
 export interface WorkOptions extends GroupOptions {
@@ -222,14 +223,14 @@ export class Jobs implements AsyncIterableIterator<Job> {
    */
   async transaction(job: Job | Job[], make: (result: Transaction) => unknown): Promise<Ack[] | null> {
     const jobs = [job].flat()
-    const isEnded = () => jobs.some((one) => one.ended)
-    const wereGuarded = jobs.map((one) => one.guarded)
+    const isEnded = () => jobs.some((given) => given.ended)
+    const wereGuarded = jobs.map((given) => given.guarded)
     let stored: Ack[] | null = null
     let refusal: LanyingError | undefined
     if (!jobs.length || jobs.length > 1024 || new Set(jobs).size < jobs.length)
       throw badRequest("a transaction takes 1 to 1024 different jobs")
     if (isEnded()) throw badRequest("the job is already settled: a transaction acknowledges it")
-    for (const one of jobs) one.guarded = one._inTransaction = true
+    for (const given of jobs) given.guarded = given._inTransaction = true
     const commit = async () => {
       const [drafts, conditions] = await collect(make)
       if ((drafts.length || conditions.length) && !isEnded()) {
@@ -237,24 +238,24 @@ export class Jobs implements AsyncIterableIterator<Job> {
           if (isRefusal(error)) refusal = error // unlike a conflict of some other call in `make`
           throw error
         })
-        if (stored || !jobs[1]) for (const one of jobs) this._inflight.settledByTransaction(one, !stored)
+        if (stored || !jobs[1]) for (const given of jobs) this._inflight.settledByTransaction(given, !stored)
         if (stored) for (const job of jobs) this._batchSizes._noteSuccess(job)
       }
-      for (const one of jobs) {
-        if (drafts.length) one.release() // unless it has ended, its results were not published
-        one._inTransaction = false
+      for (const given of jobs) {
+        if (drafts.length) given.release() // unless it has ended, its results were not published
+        given._inTransaction = false
       }
     }
     const committed = commit()
     await committed.catch(() => {})
     if (refusal) {
-      for (const [index, one] of jobs.entries()) {
-        one._inTransaction = false
-        one.guarded = wereGuarded[index]
+      for (const [index, given] of jobs.entries()) {
+        given._inTransaction = false
+        given.guarded = wereGuarded[index]
       }
       throw refusal
     }
-    await Promise.all(jobs.map((one) => one.run(() => committed)))
+    await Promise.all(jobs.map((given) => given.run(() => committed)))
     return stored
   }
 

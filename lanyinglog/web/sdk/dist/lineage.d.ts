@@ -6,8 +6,8 @@ export declare const SEQ_MAX: number;
  * to tell. `known` are the eras reported earlier, or null if the client has used no log yet.
  */
 export declare function sharedWith(known: Lineage | null, reported: Lineage): number | null;
-/** Whether `other` was restored from a backup of `one`. */
-export declare const continues: (one: Lineage, other: Lineage) => boolean;
+/** Whether `other` was restored from a backup of `original`. */
+export declare const continues: (original: Lineage, other: Lineage) => boolean;
 export declare const rewound: (read: number, shared: number) => LanyingError;
 export declare const eraText: (lineage: Lineage) => string;
 /** Parses a position such as `16@3f2a91c0`, or `16` if no era is known. */

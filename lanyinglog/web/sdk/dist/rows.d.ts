@@ -45,6 +45,6 @@ export declare function checkOptions(options: object, known: string[]): void;
 /** Returns `key` if it is valid. A prefix has a `least` of 0. Encoding would merge keys with lone surrogates. */
 export declare function checkKey(key: string, least?: number): string;
 /** Compares keys as nodes do, by their UTF-8. JavaScript's own order differs beyond U+FFFF. */
-export declare function compareKeys(one: string, other: string): number;
+export declare function compareKeys(key: string, other: string): number;
 /** The validated message for `change`. */
 export declare function changeDraft(change: Change): Draft;

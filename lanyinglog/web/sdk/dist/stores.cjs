@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources b0d8ffa08e445287 */
+/* lanyinglog, Apache-2.0, sources 0a4ab927d6115678 */
 
 "use strict";
 var __defProp = Object.defineProperty;

@@ -367,7 +367,7 @@ export class Servers {
     if (IS_MINI && isMiniProgram()) return // it reaches only its registered domains
     // Only a page that reached this node at its own address reaches the others at theirs.
     const [here] = /localhost|127.0.0.1|$/.exec(address)!
-    const nodes = ((welcome.web ?? []) as string[]).map((one) => "ws://" + one.replace("127.0.0.1", here))
+    const nodes = ((welcome.web ?? []) as string[]).map((address) => "ws://" + address.replace("127.0.0.1", here))
     if (nodes.includes(address)) this._nodes._learn(nodes)
   }
 

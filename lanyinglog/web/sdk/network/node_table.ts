@@ -55,7 +55,7 @@ export class NodeTable {
     const shuffled: string[] = []
     while (left.length) shuffled.push(...left.splice(Math.floor(Math.random() * left.length), 1))
     const usableAt = (address: string) => Math.max(time, this._records.get(address)!._avoidedUntil ?? 0)
-    return shuffled.sort((one, other) => usableAt(one) - usableAt(other))
+    return shuffled.sort((address, other) => usableAt(address) - usableAt(other))
   }
 
   /** Whether a given address besides `suspect` has not failed, or was silent only long ago. */

@@ -164,7 +164,8 @@ export class Pool {
         if (IS_MINI) {
           this.newest = conn
           // Subscriptions can move to a connection with a newer token.
-          const hasRoom = (one: Usage) => one.number > number && !one._isRetired && one.free >= usage.users
+          const hasRoom = (candidate: Usage) =>
+            candidate.number > number && !candidate._isRetired && candidate.free >= usage.users
           conn.isIdle = () => !usage.users || (!this._toLeader && [...this._usage.values()].some(hasRoom))
         }
         conn.ended.then(() => {

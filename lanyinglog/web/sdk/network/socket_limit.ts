@@ -52,9 +52,9 @@ export function freeSlot(slot: SocketSlot): void {
 
 /** Reserves `conn` until it closes, for a subscription or a worker. Throws `too_many_sockets`. */
 export function hold(conn: Connection): void {
-  const slot = [...slots].find((one) => one.conn === conn)
+  const slot = [...slots].find((slot) => slot.conn === conn)
   if (!isMiniProgram() || !slot || slot.isHeld || !conn._isOpen) return
-  const held = [...slots].filter((one) => one.isHeld && one.conn!._isOpen)
+  const held = [...slots].filter((slot) => slot.isHeld && slot.conn!._isOpen)
   if (held.length >= HELD_MAX && !closeOneIdle(held))
     throw new LanyingError(
       "too_many_sockets",

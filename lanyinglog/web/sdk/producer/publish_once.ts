@@ -14,7 +14,7 @@ const idOf = async (...parts: Uint8Array[]) => (await sha256(join(parts))).subar
 /** So that equal messages have equal bytes. */
 function withSortedHeaders(draft: Draft): Draft {
   const pairs = draft.headers && Object.entries(unpack(draft.headers) as object)
-  const headers = pairs && pack(Object.fromEntries(pairs.sort(([one], [other]) => compareKeys(one, other))))
+  const headers = pairs && pack(Object.fromEntries(pairs.sort(([name], [other]) => compareKeys(name, other))))
   return { ...draft, headers, untyped: undefined }
 }
 

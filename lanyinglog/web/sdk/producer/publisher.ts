@@ -146,7 +146,7 @@ export class Publisher {
         return encoded
       },
       count: ({ segments }) => segments.reduce((count, { drafts }) => count + drafts.length, 0),
-      divide: ({ segments }) => (segments.length > 1 ? segments.map((one) => ({ segments: [one] })) : []),
+      divide: ({ segments }) => (segments.length > 1 ? segments.map((segment) => ({ segments: [segment] })) : []),
     },
     this._joiner,
   )
@@ -166,8 +166,8 @@ export class Publisher {
       throw notSent(`${QUEUE_BYTES_MAX >> 20} MiB are queued: await some calls first`)
     return new Promise((resolve, reject) => {
       call.deadline ??= now() + timeout
-      const bytes = drafts.reduce((size, one) => size + one.bytes, conditions?.length ?? 0)
-      const runs = drafts.filter((one, index) => one.topic !== drafts[index - 1]?.topic).length
+      const bytes = drafts.reduce((size, draft) => size + draft.bytes, conditions?.length ?? 0)
+      const runs = drafts.filter((draft, index) => draft.topic !== drafts[index - 1]?.topic).length
       const settle = (result: Ack[] | LanyingError) => {
         if (result instanceof LanyingError) {
           call.deadline = 0
@@ -206,7 +206,7 @@ export class Publisher {
     this._owed = new Set(inFlight.map(({ topic }) => routes.logOf(topic)))
     this._owed.delete(log)
     for (const publisher of publishers.values()) {
-      publisher._queue.sort((one, other) => one.order - other.order)
+      publisher._queue.sort((segment, other) => segment.order - other.order)
       publisher._scheduleSend()
     }
   }

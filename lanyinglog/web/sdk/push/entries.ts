@@ -46,7 +46,7 @@ export async function* readEntries(
       if (!signal.aborted) throw error
     })
     if (!list) return
-    removeIf((id) => !list.notifications.some((one: any) => one.id === id))
+    removeIf((id) => !list.notifications.some((entry: any) => entry.id === id))
     for (const fields of list.notifications) if (!signal.aborted) yield fields
     if (!wasCurrent) current()
     await http.context.sleep(pollS * (0.5 + Math.random() / 2), turn)

@@ -81,7 +81,9 @@ export class Http {
 
   /** The nodes' HTTP addresses, in the order in which to try them. */
   origins(): string[] {
-    const all = this.context.servers.addresses.flatMap((one) => (/^wss?:/.test(one) ? one.replace("ws", "http") : []))
+    const all = this.context.servers.addresses.flatMap((address) =>
+      /^wss?:/.test(address) ? address.replace("ws", "http") : [],
+    )
     if (!all.length) throw new LanyingError("bad_request", "client.push uses HTTP: connect to ws://host:port")
     return all
   }

@@ -57,15 +57,15 @@ const isProvider = (value: unknown) => isText(value, /^[a-z][a-z\d_-]{0,31}$/)
 const isUrl = (value: unknown) => isText(value, /^(?!(javascript|data|vbscript):)[^ \0-\x1f\x7f-\x9f]+$/iu)
 const isPrintable = (value: unknown, bytesMax?: number) => isText(value, PRINTABLE, bytesMax)
 const isObject = (value: unknown) => JSON.stringify(value)?.[0] === "{"
-const isMap = (value: unknown, isEntry: (name: string, one: unknown) => boolean) =>
-  isObject(value) && Object.entries(value!).every(([name, one]) => isEntry(name, one))
+const isMap = (value: unknown, isEntry: (name: string, entry: unknown) => boolean) =>
+  isObject(value) && Object.entries(value!).every(([name, entry]) => isEntry(name, entry))
 const isArgument = (name: string, value: unknown) => WORD.test(name) && (isText(value, /^/) || Number.isFinite(value))
 const isAction = ({ id, title, url = "/", ...more }: Action) =>
   isName(id) && isText(title, /\S/) && isUrl(url) && !Object.keys(more).length
 const areActions = (all: Action[]) =>
   Array.isArray(all) &&
   all.length <= 3 &&
-  all.every((one, at) => one && isAction(one) && all.findIndex(({ id }) => id === one.id) === at)
+  all.every((action, at) => action && isAction(action) && all.findIndex(({ id }) => id === action.id) === at)
 
 const OPTIONS =
   "body url data category collapse ttl wakeAfter template args badge image sound actions silent overrides providers"
@@ -98,7 +98,7 @@ export function notification(
     ["image", image == null || (isUrl(image) && /^https?:\/\/[^/]/i.test(image))],
     ["sound", isPrintable(sound ?? "-")],
     ["actions", areActions(actions ?? [])],
-    ["silent", (silent ?? false) === false || (silent === true && shown.every((one) => one == null))],
+    ["silent", (silent ?? false) === false || (silent === true && shown.every((field) => field == null))],
     ["overrides", isMap(more.overrides ?? {}, (name, patch) => isProvider(name) && isObject(patch))],
     ["providers", providers == null || (Array.isArray(providers) && !!providers[0] && providers.every(isProvider))],
     ["category", isName(category ?? "-") || (isPrintable(category, 45) && isText(category, /^([\w-]|[^\0-~])+$/))],
@@ -110,7 +110,7 @@ export function notification(
   for (const [name, isValid] of rules)
     if (!isValid) throw badRequest(`invalid ${name} of a notification: see docs/notifications.md`)
   // A pusher that would ignore these fields refuses such a title, even behind nodes that are as old as it is.
-  const isNew = title && [badge, image, sound, actions, more.overrides, providers].some((one) => one != null)
+  const isNew = title && [badge, image, sound, actions, more.overrides, providers].some((field) => field != null)
   const guarded = isNew && { title: { needs: "a newer pusher", text: title } }
   return ["$push.notify", toBytes(JSON.stringify({ user, ...fields, ...guarded })), { key: topicToken(user) }]
 }

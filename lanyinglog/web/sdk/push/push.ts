@@ -146,7 +146,7 @@ export class Push {
   }
   /** The ids of the unread entries. One that `inbox` has yielded is missing once it is read, replaced or cancelled. */
   async unreadIds(): Promise<string[]> {
-    return (await this.callHttp("GET", "inbox?unread=true")).notifications.map((one: InboxEntry) => one.id)
+    return (await this.callHttp("GET", "inbox?unread=true")).notifications.map((entry: InboxEntry) => entry.id)
   }
   /** Marks the whole inbox as read. With `through`, the id of the newest entry that was shown, newer ones stay. */
   async markAllRead(through?: string): Promise<void> {

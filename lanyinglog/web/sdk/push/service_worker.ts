@@ -64,7 +64,7 @@ async function show({ id, title, body, url, collapse, badge, image, actions, opt
   const plain = { body: body ?? "", tag, renotify, data: { lanyinglog: shown } }
   try {
     const allowed = Object.fromEntries(OPTIONS.map((name) => [name, options?.[name]]))
-    const buttons = actions?.map((one) => ({ action: one.id, title: one.title }))
+    const buttons = actions?.map((action) => ({ action: action.id, title: action.title }))
     await self.registration.showNotification(title, { ...allowed, image, actions: buttons, ...plain })
   } catch {
     await self.registration.showNotification(title, plain) // a wrong option must not cost the notification
@@ -80,16 +80,19 @@ async function open(url = "/"): Promise<void> {
   const { href, protocol } = new URL(url, self.location.origin)
   if (!/^https?:$/.test(protocol)) return
   const windows = await self.clients.matchAll({ type: "window", includeUncontrolled: true })
-  await (windows.find((one: any) => one.url === href)?.focus() ?? self.clients.openWindow(href))
+  await (windows.find((tab: any) => tab.url === href)?.focus() ?? self.clients.openWindow(href))
 }
 
 async function report({ id, registration }: Shown, status: PendingReceipt["status"], action?: string): Promise<void> {
   if (!registration) return
   const receipt = { id, status, action, secret: registration.secret, origins: registration.origins }
   const earlier = (await exchange("receipts", (all = []) => [...all, receipt].slice(-PENDING_MAX))) ?? []
-  for (const one of [receipt, ...earlier]) {
-    if (!(await send(one, "POST", "receipts", { id: one.id, status: one.status, action: one.action }))) return
-    await exchange("receipts", (all = []) => all.filter((other) => other.id !== one.id || other.status !== one.status))
+  for (const unsent of [receipt, ...earlier]) {
+    if (!(await send(unsent, "POST", "receipts", { id: unsent.id, status: unsent.status, action: unsent.action })))
+      return
+    await exchange("receipts", (all = []) =>
+      all.filter((other) => other.id !== unsent.id || other.status !== unsent.status),
+    )
   }
 }
 
@@ -139,7 +142,7 @@ self.addEventListener("notificationclick", (event: any) => {
   const shown: Shown | undefined = event.notification.data?.lanyinglog
   if (!shown) return
   event.notification.close()
-  const action = shown.actions?.find((one) => one.id === event.action)
+  const action = shown.actions?.find((button) => button.id === event.action)
   event.waitUntil(
     Promise.allSettled([open(action?.url ?? shown.url ?? undefined), report(shown, "opened", action?.id)]),
   )

@@ -87,7 +87,9 @@ async function activated(registration: ServiceWorkerRegistration): Promise<void>
 }
 
 async function subscribe(manager: PushManager, publicKey: string): Promise<PushSubscription> {
-  const key = Uint8Array.from(atob(publicKey.replaceAll("-", "+").replaceAll("_", "/")), (one) => one.charCodeAt(0))
+  const key = Uint8Array.from(atob(publicKey.replaceAll("-", "+").replaceAll("_", "/")), (character) =>
+    character.charCodeAt(0),
+  )
   const known = await manager.getSubscription()
   if (known && `${new Uint8Array(known.options.applicationServerKey ?? new ArrayBuffer(0))}` === `${key}`) return known
   await known?.unsubscribe() // it was made for another VAPID key, and its push service would reject ours

@@ -122,7 +122,9 @@ export class Watch implements AsyncIterableIterator<Row> {
       return []
     }
     this._servers.seen.confirm(cursor.lineage, messages)
-    const changes = messages.map((one) => new Row(toText(one.key!), one.payload, one.seq, one.timestamp, one.headers))
+    const changes = messages.map(
+      (message) => new Row(toText(message.key!), message.payload, message.seq, message.timestamp, message.headers),
+    )
     return changes.filter(({ key, seq }) => seq > lastSeq || seq > this._seqOfPage(key))
   }
 
