@@ -24,6 +24,7 @@ from lanyinglog.models.delegates import Decode, Delegate, decoder_with_delegates
 from lanyinglog.models.encoding import TYPES_MAX, is_pydantic, to_builtins
 from lanyinglog.models.renaming import ReadAttempt, Renamed, Renaming, warn_of_unread
 from lanyinglog.models.schemas import pydantic_core
+from lanyinglog.models.sqlmodel_rows import is_table_class, validate_row
 
 _UNEXPECTED_INPUT = (AttributeError, LookupError, TypeError)
 """How a validator fails on a value that it was not written for. pydantic does not catch these."""
@@ -57,6 +58,8 @@ def _cached_decoder(kind: Any, version: object) -> Decode:
 def _new_decoder(kind: Any) -> Decode:
     if is_pydantic(kind):
         validate = kind.__pydantic_validator__.validate_json  # first, because it completes a deferred model
+        if is_table_class(kind):
+            validate = partial(validate_row, kind)
         return partial(_decode_pydantic, validate, AliasMap(kind.__pydantic_core_schema__))
     try:
         return _delegating_decoder(kind)
@@ -111,8 +114,29 @@ def _dataclass_delegate(kind: Any) -> Delegate | None:
     return delegate_to(DataclassReader(with_msgspec, with_pydantic, schema).decode)
 
 
+def _discriminator_delegate(kind: Any) -> Delegate | None:
+    """`None` unless ``kind`` is a union with a discriminator of pydantic's, which then selects the member."""
+    if get_origin(kind) is not Annotated:
+        return None
+    union, *notes = get_args(kind)
+    if all(getattr(note, "discriminator", None) is None for note in notes):
+        return None
+    try:
+        discriminating = _adapter_decoder(kind, {"val_json_bytes": "base64"})  # as msgspec writes a dataclass's bytes
+    except Exception:  # pydantic can't build the type, as with a member that is a `Struct`
+        return None
+    return delegate_to(partial(_decode_discriminated, discriminating, _decoder_of(union)))
+
+
+def _decode_discriminated(discriminating: Decode, without_discriminator: Decode, payload: bytes) -> Any:
+    try:
+        return discriminating(payload)
+    except (ValueError, *_UNEXPECTED_INPUT):  # released programs rely on reading a payload that lacks its tag
+        return without_discriminator(payload)
+
+
 def _with_delegates(kind: Any) -> Any:
-    delegate = _dataclass_delegate(kind)
+    delegate = _dataclass_delegate(kind) or _discriminator_delegate(kind)
     if delegate is not None:
         return delegate
     origin = get_origin(kind)
