@@ -204,7 +204,7 @@ groups:
         expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_stuck{group!="*users"}[2m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The group {{ $labels.group }} has workers, and yet its work is stuck"
+          summary: "The workers of the group {{ $labels.group }} make no progress, or all its jobs fail"
           description: "lanyinglog group info has the cause, such as a handler that hangs, or jobs that all fail."
       - alert: LanyinglogDeadLetters
         expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_dead_letters{group!="*users"}[2m])) > 0

@@ -33,13 +33,15 @@ def _metrics(census: Census) -> Iterator[Metric]:
     yield gauges("group_retrying_messages", "Failed messages that wait for redelivery.", "group", by_group("failed"))
     text = "Dead letters that were neither redriven nor dropped."
     yield gauges("group_dead_letters", text, "group", by_group("letters"))
-    text = "An upper bound of the messages that retention or a full list of dead letters took, until"
-    text += " `group clear-missed`. Includes other topics."
+    text = (
+        "An upper bound of the messages that retention or a full list of dead letters took, until"
+        " `group clear-missed`. Includes other topics."
+    )
     yield gauges("group_missed_messages", text, "group", by_group("missed"))
     text = "Workers that are connected and not silent. HTTP workers count only during a request."
     yield gauges("group_members", text, "group", by_group("members"))
     yield gauges("group_paused", "1 if the group is paused.", "group", by_group("paused"))
-    text = "1 if the group has workers, and yet its work is stuck, as when all its jobs fail."
+    text = "1 if the group's work is stuck: its workers make no progress, or all its jobs fail."
     yield gauges("group_stuck", text, "group", {row.group: row.stuck for row in rows})
     ages = {row.group: row.oldest_s for row in rows if row.oldest_s is not None}
     text = "Age of the oldest unsettled message, or 0 if there is none. Absent until the leader has found it."
