@@ -10,7 +10,7 @@ import trio
 from session.harness import FIRST, batch, fill, open_sessions
 from support.memory_service import MemoryLease, MemoryLogService
 
-from lanyinglog.groups import coordinator
+from lanyinglog.groups import dead_letter_writer
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.failures import Failure
@@ -48,7 +48,7 @@ async def test_dead_letters_that_retention_has_removed_are_missed_and_not_listed
 
 @pytest.mark.parametrize(("ranges_max", "missed", "kept"), [(3, 0, [(1, 4), (5, 6)]), (2, 3, [(5, 6)])])
 async def test_dead_letters_that_leave_a_full_list_are_missed(ranges_max, missed, kept, monkeypatch, autojump_clock):
-    monkeypatch.setattr(coordinator, "LETTERS_MAX", ranges_max)
+    monkeypatch.setattr(dead_letter_writer, "LETTERS_MAX", ranges_max)
     async with leading(start=10) as (service, admin, at):
         group, client = service.group_table["g"], await at.client()
         group.letters.add(1, 4)

@@ -34,7 +34,7 @@ from lanyinglog.format.batch import Message
 from lanyinglog.format.groups import DEAD, Mode
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.format.topics import matcher
-from lanyinglog.groups import coordinator, group_reader, work_budget
+from lanyinglog.groups import dead_letter_writer, group_reader, work_budget
 from lanyinglog.groups.delivery import backlog, keyed_queue, pending_acks, ready_queue
 from lanyinglog.machine.groups import Group
 from lanyinglog.machine.state_machine import StateMachine
@@ -66,7 +66,7 @@ SMALL_LIMITS = (
     (group_reader, "CACHE_BYTES_MAX", 4_000),
     (work_budget, "PASS_WORK_MAX", 24),
     (work_budget, "SMALL_WORK_MAX", 8),
-    (coordinator, "DEAD_LETTERS_AT_ONCE", 2),
+    (dead_letter_writer, "DEAD_LETTERS_AT_ONCE", 2),
 )
 """With these, a run of 40 messages is read in pages, cached, copied and paced like one of 40,000."""
 

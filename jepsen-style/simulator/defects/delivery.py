@@ -109,7 +109,7 @@ def confirms_before_commit() -> Sequence[Change]:
 
     return [
         (PendingAcks, "take_confirmed", take_confirmed),
-        before(coordinator.CoordinatorTerm, "_commit", lambda self, settlements: self._confirm()),
+        before(coordinator.CoordinatorTerm, "commit_settlements", lambda self, settlements: self._confirm()),
     ]
 
 
