@@ -66,7 +66,7 @@ class GroupWorker:
             try:
                 return await anext(self.jobs)
             except Unavailable as error:  # expected during faults
-                if self.jobs._ended:
+                if self.jobs._connection.has_ended:
                     raise LanyingError(f"a worker ended by itself: {error.message}") from error
         return None
 
@@ -134,7 +134,7 @@ async def _live(session: Session, client: lanyinglog.Client, group: str, handle:
                     await session.sleep(session.rng.uniform(*LIFE_S))
                     if dies and not session.stopping:
                         life.cancel()
-                        jobs._ended = True  # so that it does not leave the group
+                        jobs._connection.has_ended = True  # so that it does not leave the group
                     tasks.cancel_scope.cancel()
                 await worker.flush()
             finally:

@@ -66,7 +66,7 @@ class ServerClient(Client):
     def work_as(self, member: str | None, group: str, *, credit: int) -> Jobs:
         """`work`, under the worker's id ``member`` if there is one."""
         jobs = self.work(group, credit=credit)
-        jobs._member = member or jobs._member
+        jobs._connection.member = member or jobs._connection.member
         return jobs
 
 

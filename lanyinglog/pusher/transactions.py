@@ -70,7 +70,7 @@ async def work_in_transactions(
 
 
 def _with_option(jobs: Jobs, option: str) -> Jobs:
-    jobs._member = new_worker_id(option)
+    jobs._connection.member = new_worker_id(option)
     return jobs
 
 

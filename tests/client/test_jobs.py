@@ -61,7 +61,7 @@ async def test_a_transaction_does_not_settle_the_message_that_has_its_number_aft
     leader = cast(Any, Leader())
     jobs = Jobs(Logs(leader), leader, log="main", group="g", options={}, start=START, credit=1, timeout=1)
     old, other = add_transaction(jobs, 12), add_transaction(jobs, 13)
-    await jobs._join(leader, 1)
+    await jobs._connection._join(leader, 1)
     assert isinstance(old.result, Lost)
     assert other.result is None
 
@@ -73,9 +73,9 @@ async def test_a_transaction_that_the_log_refuses_for_now_is_not_sent_again_at_o
     )
     txn = add_transaction(jobs, 12)
     jobs._transactions.frame([txn], work=5, request=1)
-    jobs._on_reply(1, Error.of(StorageFull("no room")))
+    jobs._connection._on_reply(1, Error.of(StorageFull("no room")))
     assert jobs._transactions.take() == [txn]
-    assert not jobs._send_due.is_set()
+    assert not jobs._connection.send_due.is_set()
 
 
 async def test_a_transaction_that_was_given_up_takes_no_place() -> None:
@@ -89,7 +89,7 @@ async def test_a_transaction_that_was_given_up_takes_no_place() -> None:
         if message.seqs == (12,):
             jobs._transactions.discard(given_up)
 
-    await jobs._send_transactions(cast(Any, SimpleNamespace(new_request=lambda: 7, send=send)), 1)
+    await jobs._connection._send_transactions(cast(Any, SimpleNamespace(new_request=lambda: 7, send=send)), 1)
     assert jobs._transactions._open == {large: 7}
 
 

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from support.encoded_runs import encode_columns
 
-from lanyinglog.client.producer.sequencer import WINDOW, Advice, InflightBatch, Sequencer
+from lanyinglog.client.producer.flight import InflightBatch
+from lanyinglog.client.producer.sequencer import WINDOW, Advice, Sequencer
 from lanyinglog.errors import (
     BadBatch,
     BatchOutOfOrder,

@@ -11,7 +11,7 @@ import trio
 from gateway.push_port import push_port
 
 import lanyinglog
-from lanyinglog.client.consumer import worker
+from lanyinglog.client.consumer import worker_connection
 from lanyinglog.diagnostics.push_checks import check_releases
 from lanyinglog.format.notifications import Notification, compact_json
 from lanyinglog.push import names
@@ -80,7 +80,9 @@ def test_a_newer_field_is_found_at_each_stage_and_has_a_title_that_the_earlier_r
 
 @asynccontextmanager
 async def planner(client, *, is_older):
-    with patch.object(worker, "new_worker_id", secrets.token_hex if is_older else worker.new_worker_id):
+    with patch.object(
+        worker_connection, "new_worker_id", secrets.token_hex if is_older else worker_connection.new_worker_id
+    ):
         jobs = client.work(names.PLANNER_GROUP, names.PLANNER_FILTERS, mode="key_shared", hold=True, max_deliver=0)
     async with jobs:
         yield jobs

@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
 from lanyinglog.client.consumer.transaction_queue import TransactionQueue
-from lanyinglog.client.consumer.worker import Jobs
+from lanyinglog.client.consumer.worker_connection import WorkerConnection
 from lanyinglog.client.producer import joint, sequencer
 from lanyinglog.errors import Conflict, LanyingError, UnverifiableCondition
 from lanyinglog.format.batch import BatchView, parse_batch, without_conditions
@@ -175,7 +175,7 @@ def stock_overlooks_pending() -> Sequence[Change]:
 
 @defect("a worker's reads do not wait for the commits of its jobs", caught_by=["a read includes what was given"])
 def stock_read_misses_job() -> Sequence[Change]:
-    return [(Jobs, "_note_given", lambda self, lineage, seq: None)]
+    return [(WorkerConnection, "_note_given", lambda self, lineage, seq: None)]
 
 
 # ------------------------------------------------------------------------------------------------------- joint batches

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from lanyinglog.client.consumer.cursor import Cursor
-from lanyinglog.client.producer import sequencer as client_module
 from lanyinglog.client.producer.accumulator import Accumulator
-from lanyinglog.client.producer.sequencer import InflightBatch, Sequencer
+from lanyinglog.client.producer.flight import FlightState, InflightBatch
+from lanyinglog.client.producer.sequencer import Sequencer
 from lanyinglog.errors import LanyingError, NotLeader, StorageFull
 from lanyinglog.format.results import Stored
 from lanyinglog.log import core as core_module
@@ -394,7 +394,7 @@ def client_reuses_numbers() -> Sequence[Change]:
 @defect("a producer reuses the numbers of batches that may be stored", caught_by=["P7 true outcomes"])
 def client_renumbers_sent() -> Sequence[Change]:
     def renumber(self: Sequencer[Any]) -> None:
-        while self._window and self._window[-1].state is client_module._State.READY:
+        while self._window and self._window[-1].state is FlightState.READY:
             self._waiting.appendleft(self._window.pop().batch)
             self._last_number -= 1
 
@@ -408,7 +408,7 @@ def client_changes_id() -> Sequence[Change]:
     def connection_lost(self: Sequencer[Any]) -> None:
         original(self)
         for flight in self._window:
-            if flight.state is not client_module._State.DONE:
+            if flight.state is not FlightState.DONE:
                 self._waiting.append(flight.batch)
         self._start_over()
 

@@ -15,14 +15,14 @@ import trio
 import lanyinglog
 from lanyinglog.client import administration, delayed
 from lanyinglog.client import client as client_module
-from lanyinglog.client.consumer import demand, transaction_queue, worker
+from lanyinglog.client.consumer import demand, transaction_queue, worker, worker_connection
 from lanyinglog.client.network import connection, zones
 from lanyinglog.client.producer import sender
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import UnsupportedVersion
 from lanyinglog.format import groups
 from lanyinglog.format.batch import encode_in_parts
-from lanyinglog.groups import admin, coordinator, delayed_publisher
+from lanyinglog.groups import admin, coordinator, dead_letter_writer, delayed_publisher
 from lanyinglog.groups import group as active_group
 from lanyinglog.groups.delivery import acknowledgements, dispatcher, health, reclaiming
 from lanyinglog.net.address import Address
@@ -176,6 +176,7 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
     periods += [(acknowledgements, "BACKOFF_S"), (acknowledgements, "BACKOFF_S_MAX"), (group_member, "SILENCE_S_MIN")]
     periods += [(reclaiming, name) for name in ("FRESH_S", "ASK_INTERVAL_S", "LIMITED_S", "FETCH_RETURNS_S")]
     periods += [(reclaiming, "STARTING_S")]
+    periods += [(dead_letter_writer, "RETRY_S")]
     periods += [(health, "COOLDOWN_S")]
     periods += [(dispatcher, "QUIET_S_MAX"), (demand, "PERIOD_S")]
     return [
@@ -183,9 +184,10 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
         (client_module, "secrets", secrets),
         (administration, "secrets", secrets),
         (groups, "secrets", secrets),
-        (worker, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} attempts").randbytes, getpid=lambda: 1)),
+        (worker, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} attempts").randbytes)),
+        (worker_connection, "os", SimpleNamespace(getpid=lambda: 1)),
         (transaction_queue, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} joint").randbytes)),
-        (worker, "_host_name", lambda: "simulated"),
+        (worker_connection, "_host_name", lambda: "simulated"),
         (delayed, "secrets", secrets),
         (sender, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} producers").randbytes)),
         (zones, "random", rng),

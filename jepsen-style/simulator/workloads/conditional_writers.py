@@ -10,7 +10,8 @@ import random
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from lanyinglog.client.producer.sequencer import InflightBatch, Sequencer
+from lanyinglog.client.producer.flight import InflightBatch
+from lanyinglog.client.producer.sequencer import Sequencer
 from lanyinglog.errors import BadBatch, Conflict, LanyingError, UnsupportedVersion, UnverifiableCondition
 from lanyinglog.format.batch import decode_run, encode_batch, encode_in_parts
 from lanyinglog.format.conditions import Condition, encode_conditions

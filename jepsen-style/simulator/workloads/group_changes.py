@@ -39,7 +39,7 @@ class MovedWorker(_Checked):
 
     async def _work(self, jobs: Jobs, begun: dict[int, trio.Event]) -> None:
         async for job in jobs:
-            revision = jobs._number or 0
+            revision = jobs._connection.revision or 0
             with job:
                 begun.pop(job.seq, trio.Event()).set()
                 if not self.env.healed and self.rng.random() < 0.2:  # it ends when a seek brings its message again

@@ -66,7 +66,7 @@ class Worker(Application):
         options = {"mode": group.mode, "max_deliver": group.max_deliver, "ack_timeout": group.ack_timeout_s}
         jobs = client.work(group.name, group.filters, credit=credit, **options)
         if self._is_released:
-            jobs._protocol = _Released(jobs._inflight, jobs._demand)
+            jobs._connection.protocol = _Released(jobs._inflight, jobs._demand)
         async with jobs:
             with trio.move_on_after(self.scale * self.rng.choice(self.LIVES)):
                 async with trio.open_nursery() as tasks:

@@ -20,8 +20,8 @@ from lanyinglog.client.producer.batching import (
     prepare_many,
     prepare_one,
 )
+from lanyinglog.client.producer.flight import InflightBatch
 from lanyinglog.client.producer.pipeline import Pipeline
-from lanyinglog.client.producer.sequencer import InflightBatch
 from lanyinglog.errors import LanyingError, NotSent, OutcomeUnknown
 from lanyinglog.format.results import Stored
 from simulator.checkers.committed_log import SentBatch

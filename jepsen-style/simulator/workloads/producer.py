@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from lanyinglog.client.network.cluster_pin import ClusterPin
-from lanyinglog.client.producer.sequencer import Advice, InflightBatch, Sequencer
+from lanyinglog.client.producer.flight import InflightBatch
+from lanyinglog.client.producer.sequencer import Advice, Sequencer
 from lanyinglog.errors import LanyingError, NotSent, Rewound, WrongLog
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.format.results import Stored

@@ -18,8 +18,9 @@ from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.accumulator import Accumulator
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import Batch, PublishCall, Source
+from lanyinglog.client.producer.flight import InflightBatch
 from lanyinglog.client.producer.router import Router
-from lanyinglog.client.producer.sequencer import WINDOW, InflightBatch, Sequencer
+from lanyinglog.client.producer.sequencer import WINDOW, Sequencer
 from lanyinglog.errors import BadBatch, LanyingError, NotSent, Outcome, OutcomeUnknown
 from lanyinglog.format.routes import MAIN
 from lanyinglog.wire.replies import ConnectionLimits

@@ -28,8 +28,8 @@ from lanyinglog.client.producer.batching import (
     prepare_many,
     prepare_one,
 )
+from lanyinglog.client.producer.flight import Result
 from lanyinglog.client.producer.sender import Sender
-from lanyinglog.client.producer.sequencer import Result
 from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.errors import BadRequest, LanyingError, NotSent, Outcome, OutcomeUnknown
 from lanyinglog.format.content import MessageKey, Payload
@@ -226,12 +226,19 @@ class Publisher(Source, AsyncWithOnly):
         """How many messages have an outcome, or will have one."""
         return self.sent - self._withdrawn
 
+    def _may_be_closed(self) -> bool:
+        """Whether a call may be refused: this or its client has ended, or a test keeps them from their cluster."""
+        return self._ended or self._tasks.cancel_scope.cancel_called or self._tasks in redirection.blocked
+
+    async def _prepare_refusal(self) -> None:
+        """Yields, or a caller that retries would block the event loop for ever. Raises if a test blocks the client."""
+        await anyio.lowlevel.checkpoint()
+        redirection.check_unblocked(self._tasks)
+
     async def _queue(self, call: PublishCall) -> Pending:
         self._sender.owner.check()
-        if redirection.blocked:
-            await redirection.require_unblocked(self._tasks)
-        if self._ended or self._tasks.cancel_scope.cancel_called:
-            await anyio.lowlevel.checkpoint()  # or a caller that retries would block the event loop for ever
+        if self._may_be_closed():
+            await self._prepare_refusal()
         sender = self._router.pipeline_for(call) if self._router.is_split else self._sender
         yield_due = sender.yield_due
         if yield_due:

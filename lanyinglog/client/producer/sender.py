@@ -33,10 +33,11 @@ from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.client.network.watcher import Watcher
 from lanyinglog.client.producer import uploads
 from lanyinglog.client.producer.batching import Batch, PublishCall
+from lanyinglog.client.producer.flight import InflightBatch
 from lanyinglog.client.producer.malloc_tuning import keep_freed_memory
 from lanyinglog.client.producer.overlap import JointOverlap
 from lanyinglog.client.producer.pipeline import Pipeline
-from lanyinglog.client.producer.sequencer import JOINT_BATCHES_MIN, Advice, InflightBatch
+from lanyinglog.client.producer.sequencer import JOINT_BATCHES_MIN, Advice
 from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, UnsupportedVersion, WrongLog
 from lanyinglog.format.results import Stored
 from lanyinglog.tasks.racing import race

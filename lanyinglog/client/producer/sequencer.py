@@ -17,11 +17,7 @@ acknowledgement. The rules follow from that:
   copy.
 - A batch that its conditions refuse has used up its number, and the log answers every copy alike. So that error
   settles it like an acknowledgement, and the id stays. With a new id, the batches after it would be stored twice.
-- If many batches wait behind a conditional one, they share its number as one *joint* flight (`joint`). If that
-  is refused, they wait again. So nothing is sent behind a joint flight, because it would overtake them.
-- A joint flight that is rejected after a lost reply may be stored, or one part may be invalid. So its number is sent
-  once more with only its first part. The log acknowledges either the whole or that part, which the count tells apart.
-  If every attempt of that part is rejected too, the next part takes its place.
+- Many batches that wait behind a conditional one share its number, as a *joint* flight. `flight` has their rules.
 - An invalid batch that can be *divided* is resent in halves, so that only its invalid part fails.
 - A batch with a topic of another log restarts too, so that the `router` can move it. The log decides this after it has
   looked for a duplicate, so no earlier attempt is stored either.
@@ -38,19 +34,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from enum import Enum
-from typing import Generic, Protocol, TypeVar
+from typing import Generic
 
 from lanyinglog.client.producer import joint
-from lanyinglog.client.producer.acks import stored_part
+from lanyinglog.client.producer.flight import B, FlightState, InflightBatch, Result
 from lanyinglog.errors import (
     BadBatch,
     BadTopic,
     BatchOutOfOrder,
     Busy,
     Conflict,
-    ContinuityError,
     Forbidden,
     LanyingError,
     NotLeader,
@@ -66,7 +60,7 @@ from lanyinglog.errors import (
     UnverifiableCondition,
     WrongLog,
 )
-from lanyinglog.format.batch import RunParts, encode_batch
+from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
 from lanyinglog.format.results import Stored
 
@@ -80,93 +74,12 @@ _TABLE_ERRORS = StorageFull | UnsupportedVersion
 """Errors that are partial if the batch changes tables, which have their own size limit, and which older nodes lack."""
 
 
-class SealedBatch(Protocol):
-    """What the sequencer needs of a batch: its encoded runs and its message count."""
-
-    @property
-    def runs(self) -> Sequence[bytes | RunParts]: ...
-    @property
-    def count(self) -> int: ...
-
-
-B = TypeVar("B", bound=SealedBatch)
-
-
 class Advice(Enum):
     """What the caller should do after an error reply."""
 
     CONTINUE = "keep sending"
     PAUSE = "the node is busy: pause, then go on"
     LEAVE = "look for the leader"
-
-
-class _State(Enum):
-    READY = "to be sent"
-    SENT = "waiting for its answer"
-    HELD = "answered out of order: to be sent after the one before it"
-    REFUSED = "answered with an error that repetition can't cure"
-    DONE = "settled; stays in the window until all before it are settled"
-
-
-@dataclass(slots=True)
-class _Reduction:
-    """A joint flight is sent with one part only: the first of those that have not been rejected."""
-
-    rejections: list[LanyingError] = field(default_factory=list)
-    tainted: bool = False
-    """Whether the log may have that part alone. An acknowledgement would then not tell it from the next."""
-
-
-@dataclass(slots=True, eq=False)
-class InflightBatch(Generic[B]):
-    """A numbered batch, called a *flight* in this package. ``encoded`` is its wire form."""
-
-    batches: Sequence[B]
-    """Only a joint flight has more than one."""
-    count: int
-    """The number of messages."""
-    number: int
-    encoded: bytes
-    state: _State = _State.READY
-    tainted: bool = False
-    """Whether an attempt has ended with an unknown outcome, so that the log may have the batch."""
-    sent_at: int = 0
-    """The sequencer's count of sends when this flight was last sent."""
-    held_at: int = 0
-    """The sequencer's count of sends when this flight was answered with "out of order"."""
-    was_head: bool = False
-    """Whether this flight was the first unsettled one when it was last sent."""
-    error: LanyingError | None = None
-    """The error with which a node has refused this flight."""
-    reduction: _Reduction | None = None
-
-    def taint(self) -> None:
-        self.tainted = True
-        if self.reduction is not None:
-            self.reduction.tainted = True
-
-    @property
-    def batch(self) -> B:
-        """The first of `batches`."""
-        return self.batches[0]
-
-    @property
-    def is_joint(self) -> bool:
-        return len(self.batches) > 1
-
-    @property
-    def may_be_reduced(self) -> bool:
-        if self.reduction is None:
-            return self.is_joint and self.tainted
-        parts_tried = len(self.reduction.rejections) + 1  # each costs a round trip, so no more than every flight has
-        return not self.reduction.tainted and parts_tried < JOINT_BATCHES_MIN
-
-    @property
-    def may_be_stored(self) -> bool:
-        return self.tainted or self.state is _State.SENT
-
-
-Result = Stored | LanyingError
 
 
 class Sequencer(Generic[B]):
@@ -216,7 +129,7 @@ class Sequencer(Generic[B]):
     @property
     def _has_free_slot(self) -> bool:
         newest = self._joint  # read once, because other threads ask too
-        if newest is not None and newest.state is not _State.DONE:
+        if newest is not None and newest.state is not FlightState.DONE:
             return False
         return len(self._window) < self.window_max
 
@@ -234,7 +147,7 @@ class Sequencer(Generic[B]):
 
     @property
     def awaits_reply(self) -> bool:
-        return bool(self._window) and any(flight.state is _State.SENT for flight in self._window)
+        return bool(self._window) and any(flight.state is FlightState.SENT for flight in self._window)
 
     @property
     def has_settled(self) -> bool:
@@ -244,7 +157,9 @@ class Sequencer(Generic[B]):
     def has_to_send(self) -> bool:
         if self._waiting:
             return True
-        return bool(self._window) and any(flight.state in (_State.READY, _State.HELD) for flight in self._window)
+        return bool(self._window) and any(
+            flight.state in (FlightState.READY, FlightState.HELD) for flight in self._window
+        )
 
     def renew_id(self) -> None:
         """Takes a new producer id after a long idle period, unless batches are in flight.
@@ -265,15 +180,17 @@ class Sequencer(Generic[B]):
         before: InflightBatch[B] | None = None  # the unsettled flight before this one
         unanswered = 0
         for flight in self._window:
-            if flight.state is _State.DONE:
+            if flight.state is FlightState.DONE:
                 continue
-            if flight.state is _State.SENT:
+            if flight.state is FlightState.SENT:
                 unanswered += 1
             if unanswered >= self.window_max:
                 return None
-            if flight.state is _State.REFUSED:
+            if flight.state is FlightState.REFUSED:
                 return None  # later flights start over with a new id, once everything before is settled
-            if flight.state is _State.READY or (flight.state is _State.HELD and _resent(before, flight.held_at)):
+            if flight.state is FlightState.READY or (
+                flight.state is FlightState.HELD and _resent(before, flight.held_at)
+            ):
                 return self._send(flight, is_head=before is None)
             before = flight
         fresh = self._next_numbered()
@@ -317,7 +234,7 @@ class Sequencer(Generic[B]):
 
     def _send(self, flight: InflightBatch[B], *, is_head: bool) -> InflightBatch[B]:
         self._sends += 1
-        flight.state = _State.SENT
+        flight.state = FlightState.SENT
         flight.sent_at = self._sends
         flight.was_head = is_head
         return flight
@@ -325,17 +242,17 @@ class Sequencer(Generic[B]):
     def connection_lost(self) -> None:
         """Handles a lost connection: flights that await a reply become tainted, and are resent."""
         for flight in self._window:
-            if flight.state is _State.SENT:
+            if flight.state is FlightState.SENT:
                 flight.taint()
-            if flight.state in (_State.SENT, _State.HELD):
-                flight.state = _State.READY
+            if flight.state in (FlightState.SENT, FlightState.HELD):
+                flight.state = FlightState.READY
         self._renumber()
 
     def _renumber(self) -> None:
         """Takes back the numbers of trailing flights that can't have been stored."""
         while self._window:
             last = self._window[-1]
-            if last.state not in (_State.READY, _State.HELD) or last.tainted:
+            if last.state not in (FlightState.READY, FlightState.HELD) or last.tainted:
                 break
             self._requeue(self._window.pop())
             self._last_number -= 1
@@ -346,7 +263,7 @@ class Sequencer(Generic[B]):
             self._waiting.extendleft(reversed(self._still_wanted(flight.batches)))
         else:
             self._waiting.appendleft(flight.batch)
-        flight.state = _State.DONE
+        flight.state = FlightState.DONE
 
     def _still_wanted(self, parts: Sequence[B]) -> list[B]:
         return [batch for batch in parts if not self._part_of(batch).is_abandoned]
@@ -354,7 +271,7 @@ class Sequencer(Generic[B]):
     @property
     def joined(self) -> Sequence[B]:
         """The parts of the joint flight, if there is one."""
-        if self._joint is None or self._joint.state is _State.DONE:
+        if self._joint is None or self._joint.state is FlightState.DONE:
             return ()
         return self._joint.batches
 
@@ -382,7 +299,7 @@ class Sequencer(Generic[B]):
                 self._settle(flight, OutcomeUnknown(reason))
         self._waiting.extendleft(reversed(self.numbered))
         for flight in self._window:
-            flight.state = _State.DONE
+            flight.state = FlightState.DONE
         self._start_over()
 
     @property
@@ -393,7 +310,7 @@ class Sequencer(Generic[B]):
     @property
     def numbered(self) -> list[B]:
         """The unsettled batches that keep their numbers. If there is any doubt, they are sent again."""
-        return [batch for flight in self._window if flight.state is not _State.DONE for batch in flight.batches]
+        return [batch for flight in self._window if flight.state is not FlightState.DONE for batch in flight.batches]
 
     def give_up(self, reason: str, *, unsent: LanyingError | None = None) -> None:
         """Fails all batches: with `OutcomeUnknown` if they may be stored, else with ``unsent`` or `NotSent`."""
@@ -417,32 +334,21 @@ class Sequencer(Generic[B]):
     # --------------------------------------------------------------------------------------------- answers
     def acked(self, flight: InflightBatch[B], ack: Stored) -> None:
         """Notes that the log has the batch. If the flight is already settled, this changes nothing."""
-        if flight.state is not _State.SENT:
+        if flight.state is not FlightState.SENT:
             return
         self._log_replaced = False  # this log knows the id, so from here on a tainted flight may really be stored
         self.newest_acked = max(self.newest_acked, ack.first_seq + ack.count - 1)
         self.joiner.note_stored(len(flight.batches))
-        reduction = flight.reduction
-        if reduction is not None and ack.count == flight.batches[len(reduction.rejections)].count:
-            results: list[Result] = [*reduction.rejections, ack]
-            self._settled += zip(flight.batches, results, strict=False)
+        results = flight.results_of(ack)
+        self._settled += zip(flight.batches, results, strict=False)
+        if flight.reduction is not None:
             self._waiting.extendleft(reversed(self._still_wanted(flight.batches[len(results) :])))
-        elif ack.count != flight.count:
-            error = f"batch {flight.number} has {flight.count} messages, {ack.count} were acknowledged"
-            self._settle(flight, ContinuityError(error))
-        elif flight.is_joint:
-            at = 0
-            for batch in flight.batches:
-                self._settled.append((batch, stored_part(ack, at, batch.count)))
-                at += batch.count
-        else:
-            self._settled.append((flight.batch, ack))
-        flight.state = _State.DONE
+        flight.state = FlightState.DONE
         self._advance()
 
     def failed(self, flight: InflightBatch[B], error: LanyingError, outcome: Outcome) -> Advice:
         """Handles a node's ``error``. ``outcome`` is what the node said on the wire."""
-        if flight.state is not _State.SENT:
+        if flight.state is not FlightState.SENT:
             return Advice.CONTINUE
         if isinstance(error, Conflict | UnverifiableCondition):
             self._log_replaced = False  # as in `acked`
@@ -456,22 +362,22 @@ class Sequencer(Generic[B]):
             return Advice.CONTINUE
         if outcome is Outcome.UNKNOWN:
             flight.taint()
-            flight.state = _State.READY
+            flight.state = FlightState.READY
             return Advice.LEAVE
         if isinstance(error, NotLeader | ShuttingDown):
-            flight.state = _State.READY
+            flight.state = FlightState.READY
             return Advice.LEAVE
         if isinstance(error, Busy):
-            flight.state = _State.READY
+            flight.state = FlightState.READY
             return Advice.PAUSE
         if isinstance(error, BatchOutOfOrder | ProducerUnknown) and not flight.was_head:
-            flight.state = _State.HELD
+            flight.state = FlightState.HELD
             flight.held_at = self._sends
             return Advice.CONTINUE
-        if flight.may_be_reduced and isinstance(error, _PARTIAL_ERRORS):
+        if flight.may_be_reduced(JOINT_BATCHES_MIN) and isinstance(error, _PARTIAL_ERRORS):
             self._reduce(flight, error)
             return Advice.CONTINUE
-        flight.state = _State.REFUSED
+        flight.state = FlightState.REFUSED
         flight.error = error
         self._advance()
         if isinstance(error, WrongLog):
@@ -479,19 +385,16 @@ class Sequencer(Generic[B]):
         return Advice.CONTINUE
 
     def _reduce(self, flight: InflightBatch[B], error: LanyingError) -> None:
-        if flight.reduction is None:
-            flight.reduction = _Reduction()
-        else:
-            flight.reduction.rejections.append(error)
-        part = flight.batches[len(flight.reduction.rejections)]
+        """Has a rejected joint flight sent again with one part only, under the same number."""
+        part = flight.next_part(error)
         flight.encoded = encode_batch(self._id, flight.number, part.runs, conditions=self._conditions_of(part))
-        flight.state = _State.READY
+        flight.state = FlightState.READY
 
     def _advance(self) -> None:
         """Drops settled flights from the front. A refused flight that is then the first one ends this id."""
-        while self._window and self._window[0].state is _State.DONE:
+        while self._window and self._window[0].state is FlightState.DONE:
             self._window.popleft()
-        if self._window and self._window[0].state is _State.REFUSED:
+        if self._window and self._window[0].state is FlightState.REFUSED:
             self._end_id(self._window.popleft())
 
     def _end_id(self, refused: InflightBatch[B]) -> None:
@@ -506,33 +409,33 @@ class Sequencer(Generic[B]):
             for flight in (refused, *self._window):
                 flight.tainted = False
             requeued += refused.batches
-            refused.state = _State.DONE
+            refused.state = FlightState.DONE
         elif refused.tainted:
             # An earlier attempt may still be stored, and so may the batches after it. Resending those is unsafe.
             self._settle(refused, OutcomeUnknown(f"rejected, but an earlier attempt may be stored: {error.message}"))
         elif isinstance(error, ProducerUnknown) and refused.number > 1:
             requeued += refused.batches  # the log has forgotten an idle producer, so a new id does no harm
-            refused.state = _State.DONE
+            refused.state = FlightState.DONE
         elif refused.is_joint:
             self.joiner.separate(list(map(self._part_of, refused.batches)), error)
             requeued += self._still_wanted(refused.batches)
-            refused.state = _State.DONE
+            refused.state = FlightState.DONE
         elif self._is_partial(error, refused.batch):
             halves = self._divide(refused.batch)
             if halves:
                 requeued += halves
-                refused.state = _State.DONE
+                refused.state = FlightState.DONE
             else:
                 self._settle(refused, error)
         else:
             self._settle(refused, error)
         for flight in self._window:
-            if flight.state is _State.DONE:
+            if flight.state is FlightState.DONE:
                 continue
             if refused.tainted and flight.may_be_stored:
                 self._settle(flight, OutcomeUnknown("a batch before it has an unknown outcome"))
             else:
-                flight.state = _State.DONE  # so that late answers to the old number are ignored
+                flight.state = FlightState.DONE  # so that late answers to the old number are ignored
                 requeued += flight.batches
         self._waiting.extendleft(reversed(requeued))
         self._start_over()
@@ -574,11 +477,11 @@ class Sequencer(Generic[B]):
         self._last_number = 0
 
     def _settle(self, flight: InflightBatch[B], error: LanyingError) -> None:
-        if flight.state is not _State.DONE:
-            flight.state = _State.DONE
+        if flight.state is not FlightState.DONE:
+            flight.state = FlightState.DONE
             self._settled += [(batch, error) for batch in flight.batches]
 
 
 def _resent(before: InflightBatch[B] | None, held_at: int) -> bool:
     """Whether the flight before is settled, or was sent again after the next one was held."""
-    return before is None or (before.state is _State.SENT and before.sent_at > held_at)
+    return before is None or (before.state is FlightState.SENT and before.sent_at > held_at)

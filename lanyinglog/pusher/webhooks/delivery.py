@@ -171,9 +171,9 @@ class WebhookDelivery:
             serve = partial(self._serve, _Target(endpoint, secrets, await read_headers(client, endpoint)))
             async with trio.open_nursery() as others:
                 if endpoint.limits.needs_one_pusher:
-                    if not await turns.has_turn(describe, jobs._member):
+                    if not await turns.has_turn(describe, jobs._connection.member):
                         return
-                    others.start_soon(self._leave_when_turn_lost, describe, jobs._member)
+                    others.start_soon(self._leave_when_turn_lost, describe, jobs._connection.member)
                 others.start_soon(self._follow_logs, others, serve)
                 await serve(jobs)
 
