@@ -33,7 +33,10 @@ function make(tag, properties, ...children) {
 const words = (text, className = "") => make("div", { className: `words ${className}` }, text ?? "")
 const facts = (pairs) => make("dl", {}, ...pairs.flatMap(([name, value]) => [make("dt", {}, name), make("dd", { className: "words" }, value)]))
 const isWebUrl = (url) => /^https?:\/\//i.test(url)
-/** Other URLs stay text: a relative one belongs to the app's site, and a deep link to the app. */
+/**
+ * Returns a paragraph with `url`, which is a link if it is one of the web. Other URLs stay text: a relative one belongs
+ * to the app's site, and a deep link to the app.
+ */
 const linkTo = (url) => make("p", {}, isWebUrl(url) ? make("a", { href: url, target: "_blank", rel: "noopener noreferrer" }, url) : url)
 
 /** Shows text or an error. What is unchanged is left alone, or a screen reader would repeat it. */
@@ -81,7 +84,10 @@ try {
   storage = sessionStorage
 } catch {}
 
-/** The JSON reply. An error has `isUncertain` if the request may have had its effect. */
+/**
+ * Requests `v1/` + `path`, and returns the JSON reply. An error has `isUncertain` if the request may have had its
+ * effect.
+ */
 async function request(path, body, more = {}) {
   const headers = { ...(storage.token && { authorization: `Bearer ${storage.token}` }), ...more }
   let answer, reply
@@ -149,7 +155,7 @@ async function signIn(token = storage.token) {
   loadChoices().then(() => say($("about-choices"), ""), (error) => say($("about-choices"), new Error(t`The lists to choose from are incomplete. ${error.message}`)))
 }
 
-/** The token is in the URL fragment, which browsers never send. */
+/** Returns the token in the URL fragment, which browsers never send, and removes it from the address. */
 function takeTokenFromUrl() {
   const token = new URLSearchParams(location.hash.slice(1)).get("token") ?? undefined
   if (token) history.replaceState(null, "", location.pathname) // so that nobody copies it with the address
@@ -178,7 +184,10 @@ async function loadChoices() {
   $("audiences").replaceChildren(...audiences.map((audience) => new Option(sizeOf(audience), audience.audience)))
 }
 
-/** It waits until it is needed, because the question makes the pushers of a cluster without push begin their work. */
+/**
+ * Loads the providers, and draws a checkbox for each. It is called only when they are needed, because the question
+ * makes the pushers of a cluster without push begin their work.
+ */
 async function loadProviders() {
   const { providers } = await request("push/providers")
   const ticked = tickedProviders()
@@ -230,7 +239,7 @@ function keepDraft() {
   storage.draft = JSON.stringify({ audience: chosenAudience(), when: fields.when.value, at: fields.at.value, ...content() })
 }
 
-/** The reverse of `keepDraft`. */
+/** Fills the form from a draft such as `keepDraft` saves. */
 function fillDraft({ audience, args = {}, actions = [], providers = [], ...plain }) {
   $("draft").reset()
   if (audience === ALL) fields.to.value = "all"
@@ -248,7 +257,7 @@ function fillDraft({ audience, args = {}, actions = [], providers = [], ...plain
   showDraft()
 }
 
-/** What is allowed, but is probably not meant. */
+/** Returns a warning for each part of a notification that is allowed, but is probably not meant. */
 function slipsOf({ title, body, url, args = {}, actions = [] }) {
   const links = [url, ...actions.map((action) => action.url)].filter((link) => HOST_WITHOUT_SCHEME.test(link ?? ""))
   const placeholder = [title, body, url, ...Object.values(args)].join(" ").match(PLACEHOLDER)
@@ -434,13 +443,19 @@ const showBroadcasts = newestOnly(
   (error) => say($("about-list"), new Error(t`The list is not current. ${error.message}`)),
 )
 
-/** Without a pusher, a broadcast would just stay `scheduled` or `sending`. */
+/**
+ * Shows what holds up the open broadcasts, if there are any. Without a pusher, one would just stay `scheduled` or
+ * `sending`.
+ */
 async function showObstacles() {
   const isAnyOpen = [...rows.values()].some((row) => row.isOpen())
   say($("obstacles"), new Error(isAnyOpen ? await obstacles() : ""))
 }
 
-/** What a broadcast says, so that a colleague can check it. One that the form can hold may be copied there. */
+/**
+ * Loads what a broadcast says, and returns it as elements, so that a colleague can check it. One that the form can hold
+ * may be copied there.
+ */
 async function contentOf(id) {
   const { audience, at, best_time, top, content } = await request(`push/broadcasts/${id}`)
   const variant = async ({ title, body, url, image, actions, ...others }) => [
@@ -575,7 +590,7 @@ function inboxItem(user, { id, title, body, url, created, read, broadcast, categ
   return make("li", {}, words(title, "title"), words(body), url ? linkTo(url) : "", about, details)
 }
 
-/** Its text is not kept, only what was decided. */
+/** Returns the item for a notification that is not in the inbox. Its text is not kept, only what was decided. */
 const missingItem = (why) => make("li", {}, explanationOf(why)[0], make("p", {}, `${timeOf(why.created)}, id `, make("code", {}, why.id)))
 
 function stepOf({ status, provider, reason, coded }, isBroadcast) {
@@ -583,7 +598,10 @@ function stepOf({ status, provider, reason, coded }, isBroadcast) {
   return [name, provider && `(${provider})`, reason && reasonOf(coded ?? reason)].filter(Boolean).join(" ")
 }
 
-/** A node's summary is in English. In another language, it is the last decision and what came of it. */
+/**
+ * Sums up what became of a notification. A node's summary is in English, so in another language it is the last decision
+ * and what came of it.
+ */
 function summaryOf({ summary, steps, broadcast, coded_waits_for = [] }) {
   if (!isTranslated) return summary
   const current = steps.filter((step) => step === steps.at(-1) || !["waiting", "held", "queued"].includes(step.status))

@@ -60,7 +60,10 @@ $("read").onclick = () => {
   client.push.markAllRead(newest).then(() => shown.forEach((item) => item.remove()), complain(t`They can't be marked as read`))
 }
 
-/** The stream has no event for an entry that is cancelled, replaced, or read on another device. */
+/**
+ * Removes the shown entries that are no longer unread, again and again. The stream has no event for an entry that is
+ * cancelled, replaced, or read on another device.
+ */
 async function dropOutdated() {
   const shown = [...$("unread").children] // what arrives meanwhile may be newer than the answer
   const ids = shown.length && !document.hidden && (await client.push.unreadIds().catch(() => null))

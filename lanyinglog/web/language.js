@@ -15,14 +15,16 @@ export const { locale } = LANGUAGES[language]
 const { texts, reasons = {} } = LANGUAGES[language]
 const translated = (text) => (Object.hasOwn(texts, text) ? texts[text] : text)
 
-/** A tag for template strings. In a catalogue, {0} stands for the first value. */
+/** Translates a template string, as its tag. In a catalogue, {0} stands for the first value. */
 export function t(parts, ...values) {
   const text = parts.reduce((all, part, index) => `${all}{${index - 1}}${part}`)
   return translated(text).replaceAll(/\{(\d)\}/g, (_, index) => values[index])
 }
 
 export const isTranslated = language !== "en"
-/** A reason or warning that a node has given a code (push/reasons.py). An earlier node gives only the text. */
+/**
+ * Translates a reason or warning that a node has given a code (push/reasons.py). An earlier node gives only the text.
+ */
 export function reasonOf(coded) {
   if (typeof coded === "string") return coded
   return reasons[coded.code]?.replaceAll(/\{(\w+)\}/g, (_, name) => reasonOf(coded.values[name])) ?? coded.text
@@ -35,7 +37,7 @@ const STATES = new Map(Object.entries({
   delivered: t`delivered`, opened: t`opened`, skipped: t`skipped`, failed: t`failed`, expired: t`expired`, retried: t`retried`, held: t`held`,
   sent: t`sent`, waiting: t`waiting`, trial: t`trial`,
 }))
-/** A role, state or outcome as a node names it. */
+/** Translates a role, state or outcome that a node has named. */
 export const stateName = (state) => STATES.get(state) ?? state
 /** The state of a broadcast. A node calls it done while some still wait, and a reader would take that for all sent. */
 export const broadcastState = ({ state, waiting }) => (state === "done" && waiting ? t`not finished: ${waiting.toLocaleString(locale)} waiting` : stateName(state))

@@ -21,7 +21,7 @@ let isRefreshing = false
 let refreshedAt = 0
 let answeredAt = 0
 
-/** An address is like #/messages?filter=orders.eu. */
+/** Shows the view that the page's address names, such as #/messages?filter=orders.eu. */
 function route() {
   const [, name, query] = /^#\/(\w+)\??(.*)/.exec(location.hash) ?? []
   VIEWS[shown].close?.()

@@ -24,7 +24,7 @@ export const known = { cluster: null, rights: {} }
 /** The parameter that confines a request to one log, in which its seqs count. */
 export const inLog = (log = "main") => (known.cluster.logs ? { log } : {})
 
-/** The JSON of a reply. A failure has `detail`. With a `body`, it is a POST. */
+/** Requests `v1/` + `path`, and returns the JSON of the reply. A failure has `detail`. With a `body`, it is a POST. */
 export async function request(path, query = {}, { body, timeout = TIMEOUT_MS, signal } = {}) {
   const late = AbortSignal.timeout(timeout)
   const more = { method: body ? "POST" : "GET", body: JSON.stringify(body), headers, signal: (signal && AbortSignal.any?.([signal, late])) ?? late }

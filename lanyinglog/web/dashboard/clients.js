@@ -36,7 +36,10 @@ const filtersOf = ({ filters }) => filters.slice(0, FILTERS_SHOWN).map((filter) 
 
 const isInternal = ({ topic, filters }) => [topic ?? "", ...filters].some((name) => /^\$(table\.)?push\./.test(name))
 
-/** Those that are late come first, and then those that have published most. A pusher's many connections come last. */
+/**
+ * Draws the clients that match the search. Those that are late come first, and then those that have published most. A
+ * pusher's many connections come last.
+ */
 function showClients() {
   const wanted = $("search-clients").querySelector("input").value.trim().toLowerCase()
   const matches = (client) => [client.user, client.address, client.program, client.node, client.topic, client.mqtt_client_id, filtersOf(client)].join("\n").toLowerCase().includes(wanted)

@@ -5,7 +5,7 @@ import { hex, make, write } from "./dom.js"
 
 const COPIED_MS = 1000
 
-/** `text` as one word of a shell. This and `commandLine` follow text/escaping.py. */
+/** Quotes `text` as one word of a shell. This and `commandLine` follow text/escaping.py. */
 export function quoted(text) {
   if (/^[\w./:@+,-][\w./:@+,%=-]*$/.test(text)) return text
   const inBytes = (hidden) => [...new TextEncoder().encode(hidden)].map((byte) => `\\x${hex(byte, 2)}`).join("")
@@ -20,14 +20,17 @@ function serverOption() {
   return client === "127.0.0.1:7420" ? "" : ` --server ${quoted(client)}`
 }
 
-/** A command for this cluster. After -- a value may begin with -, such as -5. The message - always means standard input. */
+/**
+ * Returns the text of a command for this cluster. After -- a value may begin with -, such as -5. The message - always
+ * means standard input.
+ */
 export function commandLine(subcommand, ...values) {
   const input = subcommand === "publish" && values[1] === "-" ? ["printf %s - |"] : []
   const endOfOptions = values.some((value) => value[0] === "-") ? ["--"] : []
   return [...input, `lanyinglog ${subcommand}${serverOption()}`, ...endOfOptions, ...values.map(quoted)].join(" ")
 }
 
-/** `advice` whose commands are for this cluster. A quoted name is left as it is. */
+/** Adds this cluster's --server option to the commands in `advice`. A quoted name is left as it is. */
 export const withServer = (advice) =>
   advice?.replaceAll(/ '[^']*'|lanyinglog ((dlq|group|key|log|mqtt|table|user|webhook) [a-z-]+|cluster transfer|provider test|pusher)/g, (found, verb) => found + (verb ? serverOption() : ""))
 

@@ -15,7 +15,10 @@ const PATTERNS_SHOWN = 20
 const LIVE_LETTERS_MAX = 1000 // more are searched again only on request, because the leader reads them all
 const DROPPED = t`They will not be redelivered. They stay readable in their topic until retention removes them.`
 
-/** `groups` are sorted, worst first. Their `letter_seqs` are a few of the newest. */
+/**
+ * Draws a panel for each of `groups` that has dead letters. They are sorted, worst first, and their `letter_seqs` are a
+ * few of the newest.
+ */
 export function showLetters(groups) {
   const panelOf = ({ group, log }) => keep(`letters ${groupName({ group, log })}`, () => new Panel({ group, log }))
   const failing = groups.filter((group) => group.letter_seqs?.length)
@@ -92,7 +95,10 @@ class Panel {
     this.refresh()
   }
 
-  /** A selection does not change by itself, so that its buttons act on what the viewer has seen. */
+  /**
+   * Redraws an open panel, and searches again if it is live and has changed. A selection does not change by itself, so
+   * that its buttons act on what the viewer has seen.
+   */
   refresh() {
     if (!this.element.open || this.searching) return
     const isLive = !this.isFiltered && this.page === 0 && this.state.letters <= LIVE_LETTERS_MAX
@@ -184,7 +190,10 @@ class Panel {
     await this.search()
   }
 
-  /** Without the result of a search, the newest are still known. */
+  /**
+   * The seqs of the dead letters to list: the result of the search, or until there is one, the newest if there is no
+   * filter.
+   */
   get seqs() {
     if (this.found.seqs) return this.found.seqs
     return this.isFiltered ? [] : this.state.newest
@@ -231,7 +240,7 @@ class Panel {
   }
 }
 
-/** Where a dead letter came from, and why it is there. */
+/** Returns the elements that show a dead letter, with where it came from and why it is there. */
 function letterDetails(letter) {
   const {
     "dead-group": _,
@@ -265,7 +274,10 @@ function filterForm() {
   )
 }
 
-/** The arguments of a search, which are also the options of the commands. A blank field is no condition. */
+/**
+ * Turns the form's values into the arguments of a search, which are also the options of the commands. A blank field is
+ * no condition.
+ */
 function filterOf({ reason, topic, key, since, until }) {
   const filter = {}
   if (reason) filter.reason = reason

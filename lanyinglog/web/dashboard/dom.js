@@ -16,7 +16,7 @@ function escapeOf(character) {
   return code < 0x100 ? `\\x${hex(code, 2)}` : code < 0x10000 ? `\\u${hex(code, 4)}` : `\\U${hex(code, 8)}`
 }
 
-/** An element. Strings among its children become text. */
+/** Creates an element. Strings among its children become text. */
 export function make(tag, properties, ...children) {
   const element = Object.assign(document.createElement(tag), properties)
   element.append(...children.map(visible))
@@ -38,7 +38,10 @@ export const write = (element, text) => draw(element, [text ?? ""], String)
 
 const kept = new Map()
 
-/** The element `name`, which stays the same while others around it change. So it can be clicked, and stays open. */
+/**
+ * Returns the element `name`, and creates it only the first time. It stays the same while others around it change, so
+ * it can be clicked, and stays open.
+ */
 export function keep(name, create) {
   if (!kept.has(name)) kept.set(name, create())
   return kept.get(name)
@@ -51,7 +54,7 @@ export function fill(form, values) {
   for (const field of form.querySelectorAll("input")) field.value = values[field.name] ?? ""
 }
 
-/** A link to a view. Empty values are left out. */
+/** Returns the address of a view with these values. Empty ones are left out. */
 export const addressOf = (view, values = {}) => `#/${view}?${new URLSearchParams(Object.entries(values).filter(([, value]) => value))}`.replace(/\?$/, "")
 
 /** Goes to a view, or loads it anew if it is shown already. */

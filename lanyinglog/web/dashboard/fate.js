@@ -4,9 +4,9 @@ import { inLog, request } from "./api.js"
 import { addressOf, make } from "./dom.js"
 import { moment, whole } from "./format.js"
 
-/** In the order in which groups are listed, so that trouble comes first. */
+/** The names of a message's states, in the order in which groups are listed, so that trouble comes first. */
 const STATES = { dead: t`dead`, retrying: t`retrying`, unknown: t`unknown`, running: t`running`, waiting: t`waiting`, finished: t`finished` }
-/** The codes of format/fate.py. */
+/** The words for each code of format/fate.py. */
 const MEANINGS = {
   paused: t`the group is paused`,
   no_members: t`no worker is connected`,

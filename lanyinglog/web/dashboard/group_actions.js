@@ -5,7 +5,7 @@ import { command } from "./commands.js"
 import { make, visible, write } from "./dom.js"
 import { capital } from "./health.js"
 
-/** Several logs may each have a group of one name. */
+/** Returns a group's name with its log, because several logs may each have a group of one name. */
 export const groupName = ({ group, log }) => (log ? t`${group} (log ${log})` : group)
 export const commandFor = ({ group, log = "main" }, subcommand) => command(known.cluster.logs ? `${subcommand} --log ${log}` : subcommand, group)
 

@@ -35,7 +35,10 @@ export async function refresh({ groups }) {
   if (chosen.group === group) showGroups(found.detail ? undefined : [{ log, ...found, letter_seqs: newestSeqs(found.letter_seqs) }], found)
 }
 
-/** `flat` has two numbers for each range: its distance from the end of the one before, and its length. */
+/**
+ * Returns the newest seqs of the ranges in `flat`. That has two numbers for each range: its distance from the end of
+ * the one before, and its length.
+ */
 function newestSeqs(flat) {
   const seqs = []
   for (let at = flat.length - 2, end = sum(flat); at >= 0; end -= flat[at] + flat[at + 1], at -= 2) {
@@ -44,7 +47,10 @@ function newestSeqs(flat) {
   return seqs
 }
 
-/** Without `found`, nothing is known: then it must not say that there are no dead letters. */
+/**
+ * Draws the groups that were `found`, with their workers and dead letters. Without `found`, nothing is known: then it
+ * must not say that there are no dead letters.
+ */
 function showGroups(found, { detail, options, workers = [] } = {}) {
   const rows = found ?? []
   $("no-letters").hidden = !found
@@ -54,13 +60,19 @@ function showGroups(found, { detail, options, workers = [] } = {}) {
   showLetters(rows)
 }
 
-/** It is empty while the leader runs a release that does not count slots. */
+/**
+ * Returns the cell with the busy and the free slots. It is empty while the leader runs a release that does not count
+ * slots.
+ */
 function slotsCell({ busy_slots, free_slots }) {
   if (busy_slots === undefined) return make("td", {})
   return make("td", {}, `${whole.format(busy_slots)} / ${whole.format(free_slots)}`)
 }
 
-/** It is empty while the leader runs a release that does not count a worker's failures. */
+/**
+ * Returns the cell with a worker's recent failures and jobs. It is empty while the leader runs a release that does not
+ * count them.
+ */
 function failuresCell({ recent_failures, recent_jobs, failing }) {
   if (recent_jobs === undefined) return make("td", {})
   return make("td", { className: failing ? "mark" : "" }, `${whole.format(recent_failures)} / ${whole.format(recent_jobs)}`)

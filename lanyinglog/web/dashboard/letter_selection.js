@@ -7,8 +7,9 @@ const SEARCH_PAGES_MAX = 500 // of up to 2,000 dead letters and 250 patterns eac
 const SEQS_AT_ONCE_MAX = 1000 // as in format/dead_letters.py
 
 /**
- * The `seqs` that match `filter`, oldest first, and their `patterns` with a count each, most frequent first.
- * A failure has `detail`. The result `isCut` at the limit, or when `signal` is aborted.
+ * Searches a group's dead letters. Returns the `seqs` that match `filter`, oldest first, and their `patterns` with a
+ * count each, most frequent first. A failure has `detail`. The result `isCut` at the limit, or when `signal` is
+ * aborted.
  */
 export async function findLetters(of, filter, signal) {
   const seqs = []

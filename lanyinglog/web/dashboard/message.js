@@ -96,7 +96,7 @@ export function messageItem(message) {
 
 export const noteItem = (text) => make("li", { className: "note" }, text)
 
-/** For the event `lost` of a stream or a page. */
+/** Returns the item of a list that reports missing messages, for the event `lost` of a stream or a page. */
 export function lostItem({ first_seq, last_seq, message }) {
   const [first, last] = [first_seq, last_seq].map(whole.format)
   return noteItem(message ? t`Messages ${first} to ${last} can't be read: ${message}` : t`Retention has removed messages ${first} to ${last}`)

@@ -59,10 +59,13 @@ export function refresh({ logs = [] }) {
   syncStream()
 }
 
-/** Everything, unless the token may read less. A right in rooms has a placeholder, and is no filter. */
+/**
+ * Returns the filter to begin with: everything, unless the token may read less. A right in rooms has a placeholder, and
+ * is no filter.
+ */
 const firstFilter = (rights) => (rights.includes(">") ? ">" : (rights.find((filter) => !/^\$|\{/.test(filter)) ?? ">"))
 
-/** A time as a field for local times has it. */
+/** Formats `time` for an input field of local times. */
 const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).getTimezoneOffset()).toJSON()?.slice(0, 19)
 
 /** The first spelling of `typed` that matches a message. */
@@ -153,7 +156,7 @@ async function publish({ topic, message }) {
 
 const browse = ({ filter, log, at, seq, text, until }) =>
   go("messages", { filter: exactName(filter.trim()), log, seq, at: at && new Date(at).toJSON(), text: text.trim(), until: until && new Date(until).toJSON() })
-/** What stays when another topic or log is chosen. */
+/** Returns the values of the form that stay when another topic or log is chosen. */
 const entered = () => ({ at: fields.at.value, until: fields.until.value, text: fields.text.value })
 
 let typing

@@ -35,7 +35,9 @@ export function shownName(name, table = "") {
   return spellings.get(`${table} ${readable(name)}`) === name ? readable(name) : name
 }
 
-/** The reverse of `shownName`, for what was typed or pasted. */
+/**
+ * Returns the exact spelling of a name that was typed or pasted as the page shows it. It is the reverse of `shownName`.
+ */
 export function exactName(typed, table = "") {
   const tokens = typed.split(".")
   for (let count = tokens.length; count; count--) {

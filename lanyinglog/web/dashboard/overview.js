@@ -51,7 +51,7 @@ function logRows(log) {
   return silent.length ? [row, noteRow(5, "soft", silent.map(({ node, why }) => `${node}: ${why}`).join("; "))] : [row]
 }
 
-/** Of many edges, it shows those that need attention first. */
+/** Draws the table of edges. Of many, it shows those that need attention first. */
 function showEdges(edges) {
   $("with-edges").hidden = !edges.length
   const isWell = (edge) => edge.state === "serving" && !edge.late_s
@@ -74,7 +74,7 @@ function edgeRows(edge) {
   return edge.problems.length ? [row, noteRow(5, "soft", edge.problems.join("; "))] : [row]
 }
 
-/** Each node counts its own MQTT clients, and all sessions of the log. */
+/** Shows the numbers of MQTT sessions and clients. Each node counts its own clients, and all sessions of the log. */
 function showMqtt(nodes) {
   $("mqtt").hidden = !nodes.length
   const sessions = Math.max(0, ...nodes.map((node) => node.mqtt.sessions))

@@ -33,7 +33,7 @@ export async function refresh() {
 
 const countCell = (count = 0, isBad = false) => make("td", { className: isBad && count ? "mark" : "" }, whole.format(count))
 const minuteOf = (seconds) => moment(1000 * seconds).replace(/:\d\d$/, "")
-/** Rounds down, so that 100 % means no failure. */
+/** Formats `share` as a percentage. It rounds down, so that 100 % means no failure. */
 const percent = (share) => `${rough.format(Math.floor(1000 * share + 1e-9) / 10)} %`
 
 function outcomeCells({ success_rate: rate, delay_p50_s, delay_p99_s }) {

@@ -59,7 +59,7 @@ export function showRate() {
   draw($("topics"), busiest.map(([name, part]) => [name, Math.round(part), part / busiest[0][1]]), topicRow)
 }
 
-/** A node estimates the number of topics if there are many. */
+/** Returns the number of topics as text. A node estimates it if there are many. */
 function topicCount(topics) {
   if (!topics?.count) return ""
   const count = topics.is_exact ? whole.format(topics.count) : t`about ${whole.format(topics.count.toPrecision(2))}`

@@ -202,7 +202,10 @@ export function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint):
   })
 }
 
-/** Headers that are no text count as none, or one message would hide all that follow it. */
+/**
+ * Decodes the headers of a stored message. Any that are no map of text count as none, or one message would hide all
+ * that follow it.
+ */
 function storedHeaders(packed: Uint8Array): Headers {
   try {
     const found = unpack(packed) as Headers

@@ -83,12 +83,14 @@ import {
 
 /** `publishMany` splits its messages into segments of this size, which fit the batches of a slow link. */
 const PART_BYTES = 4_000
-/** An ordinary election takes less. */
+/** The smallest `failFastAfter`, in seconds. An ordinary election takes less. */
 const FAIL_FAST_S_MIN = 3
 
-/** Below 2^52. */
+/** Returns a random whole number below 2^52. */
 const randomNumber = () => randomBytes(13).reduce((number, byte) => 16 * number + (byte & 15), 0)
-/** The ids of delayed messages rise from a random number, which orders those that are due at the same time. */
+/**
+ * The random number from which the ids of delayed messages rise. Rising ids order those that are due at the same time.
+ */
 let firstLaterId: number | undefined
 let laterCount = 0
 
@@ -123,7 +125,7 @@ export interface BatchOptions extends CallOptions {
 export interface Later {
   id: number
   due: Value
-  /** Absent for `main`. */
+  /** The log that stores the message. Absent for `main`. */
   log?: string
 }
 /** A pending delayed message or batch. `due` is in ns since the epoch. */
@@ -138,7 +140,7 @@ export interface DelayedMessage {
 export type BatchItem = [topic: string, payload: Payload, options?: MessageOptions] | Change
 export interface TableStat {
   table: string
-  /** Only if its rows expire. */
+  /** The age in seconds at which its rows expire. Absent if they never do. */
   max_age_s?: number
   rows: number
   bytes: number

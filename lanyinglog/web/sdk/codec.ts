@@ -1,5 +1,5 @@
 /**
- * Bytes: CRC32C, msgpack for small control values, and frames (docs/protocol.md).
+ * Encodes and decodes bytes: CRC32C, msgpack for small control values, and frames (docs/protocol.md).
  *
  * Integers above 2^53 are bigints. All others are numbers.
  */
@@ -12,7 +12,7 @@ export interface Fields {
 }
 
 export { toBytes, toText }
-/** Some apps' engines lack `at`. */
+/** Returns the last item of `list`. Some apps' engines lack `at`. */
 export const lastOf = <T>(list: ArrayLike<T>): T | undefined => list[list.length - 1]
 export const viewOf = (data: Uint8Array) => new DataView(data.buffer, data.byteOffset, data.byteLength)
 
@@ -94,7 +94,7 @@ export function pack(value: unknown): Uint8Array {
 export function unpack(data: Uint8Array): Value {
   const view = viewOf(data)
   let at = 0
-  /** The next number of 2^log bytes. */
+  /** Reads the next unsigned number, which has 2^log bytes. */
   const number = (log: number): number => {
     const from = at
     at += 1 << log
@@ -109,7 +109,7 @@ export function unpack(data: Uint8Array): Value {
     if (at > data.length) throw damaged()
     return data.subarray(at - size, at)
   }
-  /** Allocates as it decodes, because the announced length is untrusted. */
+  /** Reads `count` items by calling `next`. It allocates as it decodes, because the announced length is untrusted. */
   const list = <T>(count: number, next: () => T): T[] => {
     const found: T[] = []
     while (count-- > 0) found.push(next())

@@ -7,14 +7,23 @@ import { changeDraft, checkKey, tableTopic } from "./rows.js"
 
 export const CONDITIONS_MAX = 256
 
-/** The row still has `seq`, or for 0 does not exist. Or: no message after `seq` matches `filter`. */
+/**
+ * A condition of a write: that the row still has `seq`, or for 0 does not exist; or that no message after `seq` matches
+ * `filter`.
+ */
 export type Condition = { table: string; key: string; seq: number } | { filter: string; seq: number }
-/** An increment counts as a condition of its batch. Its numbers are decimal text, as on the wire, and `seq` is 0. */
+/**
+ * An addition to the number in a row, which counts as a condition of its batch. Its numbers are decimal text, as on the
+ * wire, and `seq` is 0.
+ */
 export type Increment = { table: string; key: string; seq: number; by: string; min?: string }
 /** What the log records a refusal under, if the batch has no number to use up. */
 export type Attempt = [id: Uint8Array, number: number]
 
-/** The log has recorded this verdict, so no copy of the batch can be stored. */
+/**
+ * The error for a batch that was refused because of a condition. The log has recorded this verdict, so no copy of the
+ * batch can be stored.
+ */
 abstract class Refusal extends LanyingError {
   /** The first condition that failed. */
   readonly condition: Condition | Increment
@@ -32,9 +41,9 @@ abstract class Refusal extends LanyingError {
     this.seq = seq
   }
 }
-/** A condition does not hold, so nothing of its batch was stored. Its code is `conflict`. */
+/** The error for a condition that does not hold. Nothing of its batch was stored. Its code is `conflict`. */
 export class Conflict extends Refusal {}
-/** The log can't tell whether a condition holds, so nothing was stored. Its code is `unverifiable_condition`. */
+/** The error for a condition that the log can't check. Nothing was stored. Its code is `unverifiable_condition`. */
 export class UnverifiableCondition extends Refusal {}
 
 /** Returns a copy of `condition` if it is valid. The syntax of a filter is checked by the node. */
@@ -75,7 +84,7 @@ export function conditionOf(options: object | undefined, name: string, subject: 
   return [checkCondition({ ...subject, seq: (options as Record<string, number>)[name] } as Condition)]
 }
 
-/** The list in the option `conditions`. */
+/** Returns the checked conditions in the option `conditions`. */
 export function conditionsOf(options: { conditions?: Condition[] } | undefined): Condition[] {
   refuseConditions(options, "conditions")
   const { conditions = [] } = options ?? {}

@@ -124,7 +124,7 @@ class Fse {
     }
   }
 
-  /** The table that is described at `at`, and where the description ends. */
+  /** Decodes the table that is described at `at`. Returns it, and where the description ends. */
   static read(data: Uint8Array, at: number, logMax: number): [Fse, number] {
     let index = 8 * at
     const bits = (count: number) => {
@@ -231,7 +231,10 @@ function unhuffman({ log, symbols, counts }: Huffman, data: Uint8Array, out: Uin
   if (bits.left !== 0) throw damaged()
 }
 
-/** Extra bits of each code. A code's base is where the range of the one before it ends. */
+/**
+ * Builds the number of extra bits and the base of each length code. A code's base is where the range of the one before
+ * it ends.
+ */
 const extras = (plain: number, more: number[], first: number) => {
   const bits = [...new Array<number>(plain).fill(0), ...more]
   let base = first

@@ -27,7 +27,7 @@ export const unavailable = (message: string, outcome: Outcome = "unknown") =>
 export const badRequest = (message: string) => new LanyingError("bad_request", message)
 export const protocolError = (message: string) => new LanyingError("protocol", message)
 
-/** `value` for an error, with its type: `5` and `"5"` would look alike. */
+/** Describes `value` for the text of an error, with its type: `5` and `"5"` would look alike. */
 export const described = (value: unknown) =>
   typeof value === "string"
     ? `the text ${JSON.stringify(value)}`

@@ -20,23 +20,23 @@ const FILTERS_MAX = 64
 /** Consecutive matching messages, the oldest first. */
 export interface HistoryPage {
   messages: Message[]
-  /** As `before` of `history`, it gets the page before this one. */
+  /** A position to pass as `before` to `history`, which then returns the page before this one. */
   before: string
-  /** As `start` of `subscribe`, it gets everything after this page. */
+  /** A position to pass as `start` to `subscribe`, which then delivers everything after this page. */
   next: string
-  /** False if the log has no older matching message. */
+  /** Whether older matching messages may follow. False if the log has none. */
   more: boolean
-  /** Whether that is because retention has removed the start of the log. */
+  /** Whether `more` is false because retention has removed the start of the log. */
   trimmed: boolean
 }
 export interface HistoryOptions {
   limit?: number
-  /** A seq, or the `before` of a page. */
+  /** Where the page ends, exclusive: a seq, or the `before` of a page. */
   before?: string | number | null
   timeout?: number
 }
 export interface CountOptions {
-  /** Counting stops here. */
+  /** The number at which counting stops. */
   limit?: number
   timeout?: number
 }
@@ -53,11 +53,14 @@ function filtersOf(filter: string | string[]): string[] {
   return filters.map(checkFilter)
 }
 
-/** In each method, `only` is the log that the client is bound to, if any. */
+/**
+ * Reads pages of history and counts for a client. In each method, `only` is the log that the client is bound to, if
+ * any.
+ */
 export class HistoryReads {
   private readonly _readers = new WeakMap<Servers, RowReader>()
 
-  /** In `main`, it shares the connection of `rowReader`. */
+  /** Takes the reader of the client's tables, whose connection the reads of `main` share. */
   constructor(
     private readonly _logs: Logs,
     rowReader: RowReader,
@@ -118,7 +121,10 @@ export class HistoryReads {
     })
   }
 
-  /** Calls `read` again if the routes turn out to be others. */
+  /**
+   * Calls `read` with a function that gives the one log of some filters. Calls it again if the routes turn out to have
+   * changed.
+   */
   private async _routed<T>(
     only: string | undefined,
     timeout: number,
@@ -144,7 +150,10 @@ export class HistoryReads {
     }
   }
 
-  /** `ask` gets the fields that each request has, and returns its result with the seq as of which that is. */
+  /**
+   * Runs the read `ask` on a node of `log`, with retries. `ask` gets the fields that each request has, and returns its
+   * result with the seq as of which that holds.
+   */
   private _read<T>(
     log: string,
     only: string | undefined,

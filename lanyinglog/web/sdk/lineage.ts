@@ -89,12 +89,12 @@ export class SeenSeqs {
   /** For `main`: whether a job of a further log has arrived since the leader was last asked for the newest seq. */
   _hasForeignJob = false
   private readonly _newest: NewestSeqs = new Map()
-  /** These include what subscriptions have passed over, for which no read waits. */
+  /** Like `_newest`, but also with the seqs that subscriptions have passed over, for which no read waits. */
   private readonly _learnt: NewestSeqs = new Map()
   /** Seqs that the client has also read in the newest era, oldest first. */
   private readonly _confirmed = new Set<number>()
 
-  /** Takes the eras of a server, unless it lags. */
+  /** Adopts the eras that a server has named, unless that server lags. */
   joins(lineage: Lineage): void {
     if (String(lineage) === String(this.lineage.slice(0, lineage.length))) return
     this.lineage = lineage
@@ -105,7 +105,10 @@ export class SeenSeqs {
     raise(this._newest, lineage, seq)
     this.learn(lineage, seq)
   }
-  /** Like `note`, but only for conditions. */
+  /**
+   * Records that the client has learnt of `seq`, for the eras of conditions. Unlike after `note`, reads do not wait for
+   * it.
+   */
   learn(lineage: Lineage, seq: number): void {
     raise(this._learnt, lineage, seq)
   }

@@ -60,12 +60,18 @@ export class Logs {
     return servers
   }
 
-  /** Web ports and edges serve every log. Over TCP, going straight to the log's own processes spares that of `main`. */
+  /**
+   * Returns the addresses of a log's own processes, which over TCP spare that of `main`. A web client gets none,
+   * because web ports and edges serve every log.
+   */
   private _addressesOf({ clients }: LogInfo): string[] {
     return this.main.isWeb ? [] : Object.values(clients ?? {})
   }
 
-  /** The one that `overtakes` is a second producer, whose batches do not wait behind the client's increments. */
+  /**
+   * Returns the publisher of the log `name`, and creates it on first use. The one that `overtakes` is a second
+   * producer, whose batches do not wait behind the client's increments.
+   */
   _publisherOf(name: string, overtakes?: boolean): Publisher {
     const key = overtakes ? `>${name}` : name
     let publisher = this._publishers.get(key)
@@ -80,12 +86,18 @@ export class Logs {
     return conditions.length ? writeIf(conditions, drafts, this._serversOf(log).seen, write) : write()
   }
 
-  /** `Servers._failFast` for a write of `drafts`. */
+  /**
+   * Returns a promise of an error if a write of `drafts` must fail fast, and otherwise nothing. See
+   * `Servers._failFast`.
+   */
   _failFast(drafts: Draft[]): Promise<never> | undefined {
     if (this._failFastAfter < Infinity) return this._serversOf(this.routes._logOfBatch(drafts))._failFast(Need.write)
   }
 
-  /** `Servers.ask` in the log of `topic`, which it returns too. */
+  /**
+   * Sends a request to the leader of the log that has `topic`, as `Servers.ask` does. Returns that log's name and the
+   * reply.
+   */
   async askFor(
     topic: string,
     kind: number,
@@ -108,7 +120,10 @@ export class Logs {
     }
   }
 
-  /** Yields each log, or each of `filters`, also those that the client learns of meanwhile. */
+  /**
+   * Yields the name of each log, or of each that can match `filters`. That includes logs that the client learns of
+   * meanwhile.
+   */
   *each(filters?: string[]): Generator<string> {
     const next = () => (filters ? this.routes.logsOf(filters) : this.routes.names).find((name) => !seen.has(name))
     const seen = new Set<string>()

@@ -12,7 +12,10 @@ import { LanyingError, damaged } from "./errors.js"
 import { IS_MINI } from "./platform/platform.js"
 import { hold } from "./network/socket_limit.js"
 
-/** Above 1,000 users, `user` is null, and `online` says whether `count` has risen. */
+/**
+ * Says that a user has come online or gone offline. Above 1,000 users, `user` is null, and `online` says whether
+ * `count` has risen.
+ */
 export interface PresenceChange {
   user: string | null
   online: boolean
@@ -49,7 +52,7 @@ export class Presence implements AsyncIterableIterator<PresenceChange> {
   [Symbol.asyncIterator](): this {
     return this
   }
-  /** After an error it may be called again, and continues with the differences. */
+  /** Waits for the next change. After an error it may be called again, and continues with the differences. */
   async next(): Promise<IteratorResult<PresenceChange, undefined>> {
     if (this._closed) await nextTurn()
     while (!this._closed) {
@@ -126,7 +129,7 @@ export class Presence implements AsyncIterableIterator<PresenceChange> {
     if (!this._closed) throw this._servers.unavailable(this._timeout)
   }
 
-  /** Returns the id of the request. */
+  /** Asks `conn` for updates of the list, and applies each. Returns the id of the request. */
   private _watch(conn: NodeConnection, fail: (error: unknown) => void, onUpdate: () => void): number {
     const listed = new Set<string>()
     conn._expectMessages(this._timeout, this._servers.isWeb)
@@ -141,7 +144,10 @@ export class Presence implements AsyncIterableIterator<PresenceChange> {
     })
   }
 
-  /** Nobody leaves before the node's list is settled: it may lack users who are in their grace period. */
+  /**
+   * Applies a node's update to `users` and `count`. Nobody leaves before the node's list is settled: it may lack users
+   * who are in their grace period.
+   */
   private _apply({ header, body }: Frame, listed: Set<string>): void {
     if (header.crc !== crc32c(body)) throw damaged()
     const [joined, left] = unpack(body) as string[][]

@@ -17,7 +17,7 @@ const CORRELATION_DATA = "correlation-data"
 const REPLY_TOPICS_MAX = 16
 
 export interface RequestOptions extends MessageOptions {
-  /** Where the reply comes. A client with limited rights names a topic that it may read. */
+  /** The topic on which the reply comes. A client with limited rights names a topic that it may read. */
   replyTopic?: string
   /** Seconds for the whole exchange. */
   timeout?: number
@@ -28,7 +28,7 @@ export interface ReplyOptions {
   allow?: string
 }
 
-/** The reply to `request`. The requester chooses its topic, and it is published with the responder's rights. */
+/** Builds the reply to `request`. The requester chooses its topic, and it is published with the responder's rights. */
 export function replyDraft(request: Pick<Message, "headers">, payload: Payload, options: ReplyOptions = {}): Draft {
   refuseConditions(options)
   const { headers, allow = ">" } = options

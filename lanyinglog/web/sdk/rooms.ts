@@ -7,7 +7,7 @@ import type { Table } from "./tables/table.js"
 import type { Watch, WatchOptions } from "./tables/watch.js"
 
 export const ROOMS_TABLE = "push.rooms"
-/** So many memberships fit into a batch. */
+/** How many memberships fit into a batch. */
 const AT_ONCE_MAX = 1_000
 
 /** An event of a watch: since message `seq`, `user` has `role` in `room`, or is `removed` from it. */
@@ -22,13 +22,13 @@ export interface RoomMember {
 export type RosterChange = Record<"added" | "changed" | "removed", Map<string, string>>
 export type Users = string | Iterable<string>
 export interface RoleOptions {
-  /** It replaces the role that a member has. The default is the empty role of a plain member. */
+  /** The member's role, which replaces any that the member has. The default is the empty role of a plain member. */
   role?: string
 }
 
 const isRole = (role: unknown): role is string => typeof role === "string" && /^[\w-]{0,32}$/.test(role)
 
-/** What no name has: control, line-separating, surrogate, direction and some invisible characters. */
+/** Matches what no name may have: control, line-separating, surrogate, direction and some invisible characters. */
 const REFUSED =
   /[\0-\x1f\x7f-\x9f\xad\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2064\u2066-\u206f\ufeff\ud800-\udfff]/u
 
@@ -51,7 +51,9 @@ const prefixOf = (noun: "room" | "user", name: string) => `${noun}:${[...checkNa
 const listOf = (users: Users) =>
   typeof users === "object" && users?.[Symbol.iterator] ? [...users] : [users as string]
 
-/** The two messages for each user, which add the users with the role in `options`, or without those remove them. */
+/**
+ * Builds two messages for each user. They add the users with the role in `options`, or without `options` remove them.
+ */
 export function membershipDrafts(room: string, users: Users, options?: RoleOptions): Draft[] {
   const prefix = prefixOf("room", room)
   const { role = "" } = options ?? {}
@@ -63,7 +65,10 @@ export function membershipDrafts(room: string, users: Users, options?: RoleOptio
     .map((key) => changeDraft({ table: ROOMS_TABLE, key, ...change }))
 }
 
-/** Undefined for a row that is no membership. A program that writes the table itself can leave such rows. */
+/**
+ * Returns the membership that `row` stores, or undefined if it is none. A program that writes the table itself can
+ * leave such rows.
+ */
 function memberIn(row: Row): RoomMember | undefined {
   const [, side, length, rest = ""] = /^(user|room):([1-9]\d{0,2}):(.*)/s.exec(row.key) ?? []
   const names = [...rest]
@@ -215,7 +220,10 @@ export class RoomWatch implements AsyncIterableIterator<RoomMember> {
     return !!this._rows?.isCurrent
   }
 
-  /** Yields until `isCurrent`, without waiting for changes. Iterate over the watch itself to continue. */
+  /**
+   * Yields the current memberships, and ends at `isCurrent` without waiting for changes. Iterate over the watch itself
+   * to continue.
+   */
   async *current(): AsyncGenerator<RoomMember, void, undefined> {
     yield* membersIn((await this._opened()).current())
   }

@@ -7,7 +7,7 @@ export const MAIN = "main"
 /** A log other than `main`. Part `i` of a log in several parts is a log of its own, named `NAME.i`. */
 export interface LogInfo {
   name: string
-  /** A log that is removed and created again has another id. */
+  /** Tells apart logs of the same name: one that is removed and created again has another id. */
   id: string
   filters: string[]
   part: number

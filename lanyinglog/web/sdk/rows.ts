@@ -65,7 +65,10 @@ export function checkOptions(options: object, known: string[]): void {
     if (!known.includes(name)) throw badRequest(`unknown option ${name}: use ${known.join(", ")}`)
 }
 
-/** Returns `key` if it is valid. A prefix has a `least` of 0. Encoding would merge keys with lone surrogates. */
+/**
+ * Returns `key` if it is valid, and otherwise throws. A prefix has a `least` length of 0. Lone surrogates are refused,
+ * because encoding would merge such keys.
+ */
 export function checkKey(key: string, least = 1): string {
   if (!least && typeof key === "object") throw badRequest('a prefix is text, and precedes the options: ("", {...})')
   if (

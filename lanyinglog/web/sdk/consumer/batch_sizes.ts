@@ -10,7 +10,10 @@ export class BatchSizes {
   private readonly _failedBatches = new Set<BatchOutcome>() // those with a failure since the last `_beginBatch`
   private _grownSize = 0
 
-  /** Ends the growth if a batch has failed whole. That is decided only now, because a success may come last. */
+  /**
+   * Resets the size that batches have grown to, if a batch has failed whole. That is decided only when the next begins,
+   * because a success may come last.
+   */
   _beginBatch(): void {
     for (const batch of this._failedBatches) if (!batch._exemptsFailures) this._grownSize = 0
     this._failedBatches.clear()

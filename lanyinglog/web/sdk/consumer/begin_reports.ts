@@ -60,8 +60,9 @@ export class BeginReports {
   }
 
   /**
-   * Notes that prefetched jobs were released. The leader would count those that are reserved as delivered. After a
-   * join, it counts all as reserved. But failures must be resent before the first `begin` frame replaces that.
+   * Has the next frame replace the reservation, because prefetched jobs were released. The leader would count those
+   * that are reserved as delivered. After a join, it counts all as reserved. But failures must be resent before the
+   * first `begin` frame replaces that.
    */
   _withdraw(): void {
     const isAllReserved = this._mustReport && !this._outcomes._failed.length

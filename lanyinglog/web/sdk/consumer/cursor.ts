@@ -10,7 +10,7 @@ import { LanyingError, badRequest, damaged } from "../errors.js"
 import { type Lineage, SEQ_MAX, eraText, parsePlace, rewound, sharedWith } from "../lineage.js"
 
 const ITEM_HEAD_BYTES = 20
-/** `take` stops at the run that reaches one of these. */
+/** The most messages and bytes of one `take`, which stops at the run that reaches either. */
 const TAKE_MESSAGES = 4_096
 const TAKE_BYTES = 1 << 20
 /** The largest count in a start such as -50. */
@@ -79,7 +79,7 @@ export class Cursor {
   through: number | null = null
   /** Whether `until` came from `"last"` and not from an explicit seq. */
   endsWithLog = false
-  /** It also ends at the first message of this time (ns) or later, which it does not return. */
+  /** A time (ns) at which the subscription ends too. It does not return the first message of that time or later. */
   before: bigint | undefined
   /** For the topic of a table: only the changes to keys that begin with this. */
   keyPrefix: string | undefined
@@ -111,7 +111,7 @@ export class Cursor {
   get start(): Start {
     return this.through === null ? this._first : { seq: this.through + 1 }
   }
-  /** `seq` with the era, which reveals a later restore. */
+  /** Formats `seq` with the log's era, which reveals a later restore. */
   placeOf(seq: number): string {
     return this._lineage?.length ? `${seq}@${eraText(this._lineage)}` : String(seq)
   }
@@ -175,7 +175,9 @@ export class Cursor {
     this._pushes.push(push)
   }
 
-  /** If the filter matches everything, each seq must be there, or be announced as purged. */
+  /**
+   * Throws unless each seq of `push` is there, or is announced as purged. It applies if the filter matches everything.
+   */
   private _checkDense(push: Push): void {
     let last = push.prev
     this._purged += push.purged

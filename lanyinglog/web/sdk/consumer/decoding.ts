@@ -10,7 +10,9 @@ export interface DeliveredRun {
   firstSeq: number
   timestamp: bigint
   deliveries: number
-  /** For each of `seqs`, if it is a redelivery and the leader tells. */
+  /**
+   * How many attempts have failed, for each of `seqs`. It is empty unless this is a redelivery and the leader tells.
+   */
   failures: number[]
   run: Uint8Array
 }

@@ -18,7 +18,7 @@ type Want = { at_once: number; in_all: number | null; window?: number; slots?: n
 const NOTHING: Want = { at_once: 0, in_all: 0 }
 
 export class Demand {
-  /** Set it for a program that takes batches. */
+  /** Whether the worker always asks for its whole credit. Set it for a program that takes batches. */
   _prefetchesAll = false
   _isStopping = false
   /** When `update` has to be called again, even if nothing happens. */
@@ -99,7 +99,10 @@ export class Demand {
     return want
   }
 
-  /** The last frame if that will do, because one for each job would slow down a worker with a large window. */
+  /**
+   * Computes the frame that says what the worker wants now. Returns the last frame if that will do, because one for
+   * each job would slow down a worker with a large window.
+   */
   private _want(jobs: InflightJobs, freeSlots: number, now: number): Want {
     const window = this._prefetchMax(jobs, freeSlots, now)
     const { at_once: sentAtOnce, in_all: sentInAll, window: sentWindow } = this._sent
@@ -126,7 +129,10 @@ export class Demand {
     return 0
   }
 
-  /** Ends the period if it is over. Within a period, the window grows with each start. */
+  /**
+   * Returns how many jobs to prefetch at the recent rate, and ends the period if it is over. Within a period, the
+   * window grows with each start.
+   */
   private _currentWindow(jobs: InflightJobs, freeSlots: number, now: number): number {
     this._periodS = Math.max(PERIOD_S, PERIOD_ROUND_TRIPS * jobs._roundTripS)
     const onlyWaits = freeSlots > 0 && !jobs._running

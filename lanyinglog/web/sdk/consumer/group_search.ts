@@ -14,7 +14,10 @@ import { MAIN, isDead } from "../routes.js"
 /** How long a log without a leader holds up the search before the next one is asked. */
 const PATIENCE_S = 3
 
-/** With several logs: the log that has `group`, or `main` if none has. Throws `bad_request` if several have one of this name. */
+/**
+ * Asks all of several logs for `group`, and returns the one that has it, or `main` if none has. Throws `bad_request` if
+ * several have one of this name.
+ */
 export async function logOfGroup(logs: Logs, group: Value, timeout: number): Promise<string> {
   const deadline = now() + timeout
   const { names } = logs.routes
@@ -63,7 +66,7 @@ export class GroupSearch {
     return [logs[0] ?? MAIN]
   }
 
-  /** Connects to the leader of the next log to ask. As `Servers.open`. */
+  /** Connects to the leader of the next log to ask. Returns null and throws as `Servers.open` does. */
   async open(wanted: () => boolean): Promise<NodeConnection | null> {
     if (this._only)
       await this._logs.find([this._only], Infinity, wanted).catch((error) => wanted() && Promise.reject(error))

@@ -114,7 +114,7 @@ export class InflightJobs {
   }
 
   // ------------------------------------------------------------------------------------------------ for the program
-  /** The next job, or null if there is none that may begin now. */
+  /** Starts the next job and returns it, or returns null if none may begin now. */
   nextJob(now: number, fits?: (job: Job) => boolean): Job | null {
     const job = this._nextStartable(now, fits)
     if (!job) return null
@@ -203,7 +203,7 @@ export class InflightJobs {
   get _isExclusive(): boolean {
     return this._prefetched._mode === "exclusive"
   }
-  /** The shortest so far, or 0 while that is in doubt. */
+  /** The shortest round trip to the leader so far, or 0 while that is in doubt. */
   get _roundTripS(): number {
     return this._isMeasured ? this._rttS : 0
   }

@@ -2,7 +2,7 @@ import { Message } from "../batch.js"
 import { badRequest } from "../errors.js"
 import { traceOf } from "./stack_trace.js"
 
-/** Where retries are unlimited, this failure of a message is logged as an error. */
+/** The number of the failure of a message that is logged as an error, where retries are unlimited. */
 const REPORTED_FAILURE = 10
 
 export const enum AckKind {
@@ -27,7 +27,7 @@ export class Job extends Message {
   ended = false
   /** Becomes true when this worker no longer holds the message. Another worker may then have it. */
   lost = false
-  /** The ack deadline is extended while this is true. */
+  /** Whether the worker keeps extending the job's ack deadline. */
   guarded = false
   /** @internal When its ack deadline was last extended. */
   _keptAt = 0

@@ -21,7 +21,10 @@ import { hold } from "../network/socket_limit.js"
 const CREDIT_BYTES = 4 << 20
 const CREDIT_MESSAGES = 1 << 20
 const CREDIT_S = 5
-/** An idle page or app wants no empty push sooner, because each wakes its radio. Its own pings bring its position. */
+/**
+ * How often an idle page or app wants an empty push at most, because each wakes its radio. Its own pings bring its
+ * position.
+ */
 const PROGRESS_S = 25
 
 export class LogSubscription {
@@ -53,7 +56,10 @@ export class LogSubscription {
   private _batch: Message[] = []
   private _at = 0
 
-  /** With `toLast`, it ends at the newest message. `onMove` is called whenever `place` may have changed. */
+  /**
+   * Begins to subscribe at `_cursor`. With `_toLast`, it ends at the newest message. `_onMove` is called whenever
+   * `place` may have changed.
+   */
   constructor(
     private readonly _servers: Servers,
     private readonly _cursor: Cursor,
@@ -80,7 +86,10 @@ export class LogSubscription {
     }
   }
 
-  /** Resolves "new" and "last" by asking the leader, because the serving node may lag. */
+  /**
+   * Fixes the start and the end, and connects. It resolves "new" and "last" by asking the leader, because the serving
+   * node may lag.
+   */
   private async _begin(): Promise<void> {
     const isNew = "new" in this._cursor.start
     const toLast = this._toLast
@@ -131,7 +140,7 @@ export class LogSubscription {
     this._startPlaceholder()
   }
 
-  /** Starts one if the connection is lost, and no reader seeks the next. */
+  /** Starts a placeholder subscription if the connection is lost, and no reader seeks the next. */
   private _startPlaceholder(): void {
     if (this._conn || this._placeholder || this._isFilling) return
     if (this._isClosed || this._isPaused || this._forbidden || this._cursor.until !== null) return
@@ -146,7 +155,10 @@ export class LogSubscription {
     this._placeholder = undefined
   }
 
-  /** Holds nothing until the next `fill`, because most programs drop a subscription that has failed without closing it. */
+  /**
+   * Gives up the connection and the placeholder until the next `fill`, because most programs drop a subscription that
+   * has failed without closing it.
+   */
   pause(): void {
     this._isPaused = true
     this._endPlaceholder()
@@ -187,7 +199,8 @@ export class LogSubscription {
   }
 
   /**
-   * Retries on another node. If a run is undecodable there too, the producer encoded it wrongly, and the user is told.
+   * Leaves the node after `error`, so that the next read tries another. If a run is undecodable there too, the producer
+   * encoded it wrongly, and the user is told.
    */
   private _failOver(error: unknown): void {
     if ((error as LanyingError).code === "forbidden") {
@@ -221,7 +234,10 @@ export class LogSubscription {
     })
   }
 
-  /** Returns with a connection, or throws why there is none. */
+  /**
+   * Subscribes at one node after another until that succeeds. Throws a permanent error, or `unavailable` after the
+   * timeout.
+   */
   private async _connect(): Promise<void> {
     const deadline = (this._deadline ||= now() + this._timeout)
     const wanted = () => !this._isClosed && now() < deadline
@@ -322,7 +338,9 @@ export class LogSubscription {
     this._deadline = 0
   }
 
-  /** Gives up its slot, if it has one. With an `error`, the node is at fault. */
+  /**
+   * Gives up its slot of a connection, if it has one. With an `error`, the node is at fault, and new users avoid it.
+   */
   private _leave(error?: unknown): void {
     const conn = this._conn
     if (conn) {

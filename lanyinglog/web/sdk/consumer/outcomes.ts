@@ -13,7 +13,7 @@ export interface Settle {
   trace?: string
   acks: JobAck[]
 }
-/** By seq. */
+/** Jobs, by their seq. */
 export type JobsBySeq = Map<number, Job>
 
 /** Returns the seqs of `jobs` in ascending order, each once. */
@@ -67,7 +67,7 @@ export class Outcomes {
     return this._sent
   }
 
-  /** One frame for each reason and trace. The first has neither. */
+  /** Groups `acks` into one frame for each reason and trace. The first frame has neither. */
   private _settlesOf(acks: JobAck[]): Settle[] {
     const settles = new Map<string, Settle>([["", { number: ++this._number, reason: "", acks: [] }]])
     for (const ack of acks) {

@@ -34,14 +34,14 @@ export class PrefetchedJobs {
   _fits: ((job: Job) => boolean) | undefined
   /** The jobs, in the order in which they start. */
   readonly _ready: JobsBySeq = new Map()
-  /** The same by lane, so that a failure touches only its own. */
+  /** The same jobs by lane, so that a failure touches only its own. */
   private readonly _lanes = new Map<number | null, Set<Job>>()
-  /** By lane. */
+  /** The gaps of each lane. */
   private readonly _gaps = new Map<number | null, Gaps>()
   /** The redeliveries that may not start yet. */
   readonly _unverified = new Set<Job>()
 
-  /** `InflightJobs` keeps `_begun`, the running jobs, and `_busy`, their lanes, up to date. */
+  /** Starts without jobs. `InflightJobs` keeps `_begun`, the running jobs, and `_busy`, their lanes, up to date. */
   constructor(
     private readonly _owner: JobOwner,
     private readonly _outcomes: Outcomes,
@@ -148,7 +148,10 @@ export class PrefetchedJobs {
     this._release(withoutLane)
   }
 
-  /** A lane is released whole or not at all, and those that are `busy` stay. */
+  /**
+   * Releases up to `messages` of the newest jobs. A lane is released whole or not at all, and those that are `busy`
+   * stay.
+   */
   _releaseNewest(messages: number, busy: Set<number | null>): void {
     if (messages <= 0) return
     const lanes = Array.from(this._lanes.values(), (jobs) => [...jobs])

@@ -8,7 +8,10 @@ const unsaved = new WeakMap<PlaceStorage, Map<string, string>>()
 export const loadPlace = (storage: PlaceStorage, name: string) =>
   unsaved.get(storage)?.get(name) ?? storage.getItem(`lanyinglog:${name}`)
 
-/** It throws what a synchronous storage throws. Nobody waits for an asynchronous one, so its failure is a warning. */
+/**
+ * Saves `place` under `name`. It throws what a synchronous storage throws. Nobody waits for an asynchronous one, so its
+ * failure is a warning.
+ */
 export function savePlace(storage: PlaceStorage, name: string, place: string): void {
   const places = unsaved.get(storage) ?? new Map<string, string>()
   if (!places.has(name)) {

@@ -7,7 +7,10 @@ const FRAME_BYTES_MAX = 200
 const FRAME = /^\s+at .*:\d+\)?$|^[^@]*@.*:\d+$/ // that of V8, or of Firefox and Safari
 const OWN_FRAME = /node:internal|[/\\](lanyinglog(-mini)?|dist[/\\]mini)\.js:/
 
-/** A line for each of a few frames, with the innermost last. It is empty if the thrown value has no stack. */
+/**
+ * Formats a few frames of the stack of `error`, one on a line, with the innermost last. It is empty if the thrown value
+ * has no stack.
+ */
 export function traceOf(error: unknown): string {
   let lines: string[]
   try {

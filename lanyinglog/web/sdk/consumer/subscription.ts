@@ -20,7 +20,7 @@ import { loadPlace, savePlace } from "./saved_places.js"
 const FILTERS_MAX = 64
 
 export interface SubscribeOptions {
-  /** `first` is the oldest message there is, `new` the next one that is published. */
+  /** Where to begin. `first` is the oldest message there is, `new` the next one that is published. */
   start?: StartOption
   /** The last seq to return, or `last` for the newest message when the subscription opens. */
   until?: number | "last" | Date
@@ -37,7 +37,7 @@ interface Source {
   reader: LogSubscription
   isFromFirst: boolean
   isFilling?: boolean
-  /** Thrown by the next read. */
+  /** The error that the next read throws. */
   failure?: unknown
 }
 
@@ -45,13 +45,13 @@ interface Source {
 export class Subscription implements AsyncIterableIterator<Message> {
   private readonly _filters: string[]
   private _start!: StartOption
-  /** Exists if the storage is asynchronous. */
+  /** Resolves when the saved place is loaded. It exists only if the storage is asynchronous. */
   private readonly _loading: Promise<void> | undefined
   private _saved: string | undefined
   private readonly _timeout: number
   /** If `start` is a place, its part for each log. */
   private _places: Map<string, string> | undefined
-  /** The log whose turn it is comes first. */
+  /** The reader of each log. The log whose turn it is comes first. */
   private readonly _sources = new Map<string, Source>()
   private _current: LogSubscription | undefined
   /** Whether the logs that `start` names are known to exist or not. */
@@ -63,7 +63,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
   private readonly _removed: LanyingError[] = []
   private _wakeReader = () => {}
   private _closed = false
-  /** A caller is waiting for a batch. A second one would take messages from it. */
+  /** Whether a caller is waiting for a batch. A second one would take messages from it. */
   private _isRead = false
   private readonly _follow = () => this._followRoutes()
 

@@ -23,7 +23,10 @@ export class TransactionQueue {
   private readonly _joiner = new Joiner()
   private _waiting: WaitingTransaction[] = []
   private _requests = 0
-  /** The log repeats the refusal of an attempt, so a joint transaction must not use that of a part. */
+  /**
+   * The id for the attempts of joint transactions. The log repeats the refusal of an attempt, so they must not use that
+   * of a part.
+   */
   private readonly _attemptId = randomBytes(16)
   private _attempts = 0
 

@@ -30,7 +30,7 @@ import { hold } from "../network/socket_limit.js"
 import { TransactionQueue } from "./transaction_queue.js"
 
 const CREDIT_BYTES = 8 << 20
-/** On a slow link. No job starts while the leader's confirmation waits behind deliveries. */
+/** The credit in bytes on a slow link. No job starts while the leader's confirmation waits behind deliveries. */
 const SLOW_CREDIT_BYTES = 2 * FRAME_BYTES
 const REFUSALS_MAX = 3
 const LEAVE_S = 2
@@ -75,7 +75,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private readonly _demand: Demand
   private readonly _batchSizes = new BatchSizes()
   private readonly _filters: string[]
-  /** The filters of the group that it has warned of. */
+  /** The group's filters that this worker did not ask for, as it has last warned of them. */
   private _unaskedFilters = ""
   /** The calls of `next` that wait for a job. */
   private _freeSlots = 0
@@ -100,17 +100,20 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private _attempts = 0
   /** The last attempt of each id that no transaction is using. Ids are used again, because the log has a row for each. */
   private readonly _freeAttempts: Attempt[] = []
-  /** Infinite if the leader wants no heartbeats. */
+  /** When the next heartbeat is due. Infinite if the leader wants none. */
   private _pingAt = Infinity
   private _conn: NodeConnection | null = null
-  /** Applies to the newest connection, also before the leader has let the worker in. */
+  /** Closes the newest connection if it is no longer wanted, also before the leader has let the worker in. */
   private _closeIfUnwanted = () => {}
   private _request!: number
-  /** Exists if the newest connection is fit for joint transactions. */
+  /** The queue that joins transactions. It exists if the newest connection is fit for that. */
   private _transactions: TransactionQueue | undefined
   private _deadlineTimer: ReturnType<typeof setTimeout> | undefined
   private _failure: unknown = null
-  /** The program got an error and has not asked again. It has probably dropped this worker, which must take no job. */
+  /**
+   * Whether the program got an error and has not asked again. It has then probably dropped this worker, which must take
+   * no job.
+   */
   private _isForgotten = false
   private _isStopped = false
   private _leaves = false
@@ -275,7 +278,10 @@ export class Jobs implements AsyncIterableIterator<Job> {
     }
   }
 
-  /** Retries until the outcome is known, which is safe because it commits at most once. */
+  /**
+   * Commits `batch` with the acks of `jobs`, or returns null if one is lost. It retries until the outcome is known,
+   * which is safe because it commits at most once.
+   */
   private async _transact(jobs: Job[], batch: Uint8Array, part: JointPart): Promise<Ack[] | null> {
     const seqs = jobs.map((job) => job.seq)
     for (let refusals = 0; !jobs.some((job) => job.lost); await this._waitProgress())
@@ -507,7 +513,10 @@ export class Jobs implements AsyncIterableIterator<Job> {
     if (conn._isOpen) this._deadlineTimer = setTimeout(() => this._notifyProgress(), 1000 * (dueAt - now()) + 9)
   }
 
-  /** The demand follows in a microtask, so that all callers of `next` that can start a job have done so. */
+  /**
+   * Sends the reports that are due, and then the demand. That follows in a microtask, so that all callers of `next`
+   * that can start a job have done so.
+   */
   private _sendDue(): void {
     this._sendReports()
     if (this._isDemandQueued) return
@@ -515,7 +524,10 @@ export class Jobs implements AsyncIterableIterator<Job> {
     inMicrotask(() => this._sendDemand())
   }
 
-  /** `want` goes before the jobs that it releases, or the leader would answer with the same messages. */
+  /**
+   * Sends a `want` frame if the demand has changed. It goes before the jobs that it releases, or the leader would
+   * answer with the same messages.
+   */
   private _sendWant(): void {
     if (!this._conn?._isOpen || this._leaves) return
     const want = this._demand.update(this._inflight, this._freeSlots, now())

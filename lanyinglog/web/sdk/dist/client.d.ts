@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 0a4ab927d6115678 */
+/* lanyinglog, Apache-2.0, sources 184d72a06ae0accf */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -64,7 +64,7 @@ export interface BatchOptions extends CallOptions {
 export interface Later {
     id: number;
     due: Value;
-    /** Absent for `main`. */
+    /** The log that stores the message. Absent for `main`. */
     log?: string;
 }
 /** A pending delayed message or batch. `due` is in ns since the epoch. */
@@ -79,7 +79,7 @@ export interface DelayedMessage {
 export type BatchItem = [topic: string, payload: Payload, options?: MessageOptions] | Change;
 export interface TableStat {
     table: string;
-    /** Only if its rows expire. */
+    /** The age in seconds at which its rows expire. Absent if they never do. */
     max_age_s?: number;
     rows: number;
     bytes: number;

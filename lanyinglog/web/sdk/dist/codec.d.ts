@@ -4,7 +4,7 @@ export interface Fields {
     [name: string]: Value;
 }
 export { toBytes, toText };
-/** Some apps' engines lack `at`. */
+/** Returns the last item of `list`. Some apps' engines lack `at`. */
 export declare const lastOf: <T>(list: ArrayLike<T>) => T | undefined;
 export declare const viewOf: (data: Uint8Array) => DataView<ArrayBufferLike>;
 export declare function join(parts: Uint8Array[]): Uint8Array;

@@ -3,7 +3,10 @@ import type { Draft } from "./batch.js";
 import { LanyingError } from "./errors.js";
 import type { SeenSeqs } from "./lineage.js";
 export declare const CONDITIONS_MAX = 256;
-/** The row still has `seq`, or for 0 does not exist. Or: no message after `seq` matches `filter`. */
+/**
+ * A condition of a write: that the row still has `seq`, or for 0 does not exist; or that no message after `seq` matches
+ * `filter`.
+ */
 export type Condition = {
     table: string;
     key: string;
@@ -12,7 +15,10 @@ export type Condition = {
     filter: string;
     seq: number;
 };
-/** An increment counts as a condition of its batch. Its numbers are decimal text, as on the wire, and `seq` is 0. */
+/**
+ * An addition to the number in a row, which counts as a condition of its batch. Its numbers are decimal text, as on the
+ * wire, and `seq` is 0.
+ */
 export type Increment = {
     table: string;
     key: string;
@@ -22,7 +28,10 @@ export type Increment = {
 };
 /** What the log records a refusal under, if the batch has no number to use up. */
 export type Attempt = [id: Uint8Array, number: number];
-/** The log has recorded this verdict, so no copy of the batch can be stored. */
+/**
+ * The error for a batch that was refused because of a condition. The log has recorded this verdict, so no copy of the
+ * batch can be stored.
+ */
 declare abstract class Refusal extends LanyingError {
     /** The first condition that failed. */
     readonly condition: Condition | Increment;
@@ -31,10 +40,10 @@ declare abstract class Refusal extends LanyingError {
     /** What the log has instead, such as the row's seq, which is 0 if there is none, or that of a later message. */
     readonly seq: number;
 }
-/** A condition does not hold, so nothing of its batch was stored. Its code is `conflict`. */
+/** The error for a condition that does not hold. Nothing of its batch was stored. Its code is `conflict`. */
 export declare class Conflict extends Refusal {
 }
-/** The log can't tell whether a condition holds, so nothing was stored. Its code is `unverifiable_condition`. */
+/** The error for a condition that the log can't check. Nothing was stored. Its code is `unverifiable_condition`. */
 export declare class UnverifiableCondition extends Refusal {
 }
 /** Returns a copy of `condition` if it is valid. The syntax of a filter is checked by the node. */
@@ -46,7 +55,7 @@ export declare function incrementOf(table: string, key: string, by?: number | bi
  * `{ ifSeq: row?.seq }` would otherwise overwrite the row of another writer.
  */
 export declare function conditionOf(options: object | undefined, name: string, subject: object): Condition[];
-/** The list in the option `conditions`. */
+/** Returns the checked conditions in the option `conditions`. */
 export declare function conditionsOf(options: {
     conditions?: Condition[];
 } | undefined): Condition[];

@@ -20,7 +20,7 @@ export declare const notSent: (message: string) => LanyingError;
 export declare const unavailable: (message: string, outcome?: Outcome) => LanyingError;
 export declare const badRequest: (message: string) => LanyingError;
 export declare const protocolError: (message: string) => LanyingError;
-/** `value` for an error, with its type: `5` and `"5"` would look alike. */
+/** Describes `value` for the text of an error, with its type: `5` and `"5"` would look alike. */
 export declare const described: (value: unknown) => string;
 /** Returns `options` if they are an object. A bare number or text in their place would be ignored. */
 export declare function optionsObject<T>(options: T, name: string): T;

@@ -27,14 +27,17 @@ export declare class SeenSeqs {
     /** For `main`: whether a job of a further log has arrived since the leader was last asked for the newest seq. */
     _hasForeignJob: boolean;
     private readonly _newest;
-    /** These include what subscriptions have passed over, for which no read waits. */
+    /** Like `_newest`, but also with the seqs that subscriptions have passed over, for which no read waits. */
     private readonly _learnt;
     /** Seqs that the client has also read in the newest era, oldest first. */
     private readonly _confirmed;
-    /** Takes the eras of a server, unless it lags. */
+    /** Adopts the eras that a server has named, unless that server lags. */
     joins(lineage: Lineage): void;
     note(lineage: Lineage, seq: number): void;
-    /** Like `note`, but only for conditions. */
+    /**
+     * Records that the client has learnt of `seq`, for the eras of conditions. Unlike after `note`, reads do not wait for
+     * it.
+     */
     learn(lineage: Lineage, seq: number): void;
     /** Records that the program gets `rows` from a node with `lineage`. It matters only after a restore. */
     confirm(lineage: Lineage, rows: {

@@ -27,17 +27,32 @@ export declare class Logs {
     constructor(addresses: string[], _credentials: Credentials, _onRewind: ((error: LanyingError) => void) | undefined, _failFastAfter: number, _closesIdle: boolean);
     /** The connections to the log `name`. Throws `unknown_log` unless the routes have it. */
     _serversOf(name: string): Servers;
-    /** Web ports and edges serve every log. Over TCP, going straight to the log's own processes spares that of `main`. */
+    /**
+     * Returns the addresses of a log's own processes, which over TCP spare that of `main`. A web client gets none,
+     * because web ports and edges serve every log.
+     */
     private _addressesOf;
-    /** The one that `overtakes` is a second producer, whose batches do not wait behind the client's increments. */
+    /**
+     * Returns the publisher of the log `name`, and creates it on first use. The one that `overtakes` is a second
+     * producer, whose batches do not wait behind the client's increments.
+     */
     _publisherOf(name: string, overtakes?: boolean): Publisher;
     /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
     publish(drafts: Draft[], timeout: number, conditions: Condition[], call?: Call, overtakes?: boolean): Promise<Ack[]>;
-    /** `Servers._failFast` for a write of `drafts`. */
+    /**
+     * Returns a promise of an error if a write of `drafts` must fail fast, and otherwise nothing. See
+     * `Servers._failFast`.
+     */
     _failFast(drafts: Draft[]): Promise<never> | undefined;
-    /** `Servers.ask` in the log of `topic`, which it returns too. */
+    /**
+     * Sends a request to the leader of the log that has `topic`, as `Servers.ask` does. Returns that log's name and the
+     * reply.
+     */
     askFor(topic: string, kind: number, header: Fields, timeout: number, body: Uint8Array[]): Promise<[string, Fields]>;
-    /** Yields each log, or each of `filters`, also those that the client learns of meanwhile. */
+    /**
+     * Yields the name of each log, or of each that can match `filters`. That includes logs that the client learns of
+     * meanwhile.
+     */
     each(filters?: string[]): Generator<string>;
     /** Fetches the routes from `conn`, a connection to `main`, unless it has reported the `version` that is known. */
     learn(conn: NodeConnection, version?: number): Promise<void>;

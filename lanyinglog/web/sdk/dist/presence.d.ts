@@ -1,4 +1,7 @@
-/** Above 1,000 users, `user` is null, and `online` says whether `count` has risen. */
+/**
+ * Says that a user has come online or gone offline. Above 1,000 users, `user` is null, and `online` says whether
+ * `count` has risen.
+ */
 export interface PresenceChange {
     user: string | null;
     online: boolean;
@@ -23,16 +26,19 @@ export declare class Presence implements AsyncIterableIterator<PresenceChange> {
     private _leave;
     private _closed;
     [Symbol.asyncIterator](): this;
-    /** After an error it may be called again, and continues with the differences. */
+    /** Waits for the next change. After an error it may be called again, and continues with the differences. */
     next(): Promise<IteratorResult<PresenceChange, undefined>>;
     return(): Promise<IteratorResult<PresenceChange, undefined>>;
     private _takeChanges;
     private _wake;
     private _start;
     private _follow;
-    /** Returns the id of the request. */
+    /** Asks `conn` for updates of the list, and applies each. Returns the id of the request. */
     private _watch;
-    /** Nobody leaves before the node's list is settled: it may lack users who are in their grace period. */
+    /**
+     * Applies a node's update to `users` and `count`. Nobody leaves before the node's list is settled: it may lack users
+     * who are in their grace period.
+     */
     private _apply;
     close(): void;
 }

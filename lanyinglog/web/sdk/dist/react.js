@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 0a4ab927d6115678 */
+/* lanyinglog, Apache-2.0, sources 184d72a06ae0accf */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -3,7 +3,7 @@ import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.j
 import type { Logs } from "./logs.js";
 import type { Ack } from "./producer/publisher.js";
 export interface RequestOptions extends MessageOptions {
-    /** Where the reply comes. A client with limited rights names a topic that it may read. */
+    /** The topic on which the reply comes. A client with limited rights names a topic that it may read. */
     replyTopic?: string;
     /** Seconds for the whole exchange. */
     timeout?: number;
@@ -13,7 +13,7 @@ export interface ReplyOptions {
     /** A filter that the requester's reply topic must match. Only one that names a reserved topic matches it. */
     allow?: string;
 }
-/** The reply to `request`. The requester chooses its topic, and it is published with the responder's rights. */
+/** Builds the reply to `request`. The requester chooses its topic, and it is published with the responder's rights. */
 export declare function replyDraft(request: Pick<Message, "headers">, payload: Payload, options?: ReplyOptions): Draft;
 /** Sends a client's requests. The subscription of a reply topic stays open after its first request. */
 export declare class Requester {

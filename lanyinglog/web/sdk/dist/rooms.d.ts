@@ -14,10 +14,12 @@ export interface RoomMember {
 export type RosterChange = Record<"added" | "changed" | "removed", Map<string, string>>;
 export type Users = string | Iterable<string>;
 export interface RoleOptions {
-    /** It replaces the role that a member has. The default is the empty role of a plain member. */
+    /** The member's role, which replaces any that the member has. The default is the empty role of a plain member. */
     role?: string;
 }
-/** The two messages for each user, which add the users with the role in `options`, or without those remove them. */
+/**
+ * Builds two messages for each user. They add the users with the role in `options`, or without `options` remove them.
+ */
 export declare function membershipDrafts(room: string, users: Users, options?: RoleOptions): Draft[];
 /**
  * Fills in `pattern` as a key does: `roomTopic("room.{room}.chat.{sub}", "7.b", "anna")` is `room.7%2Eb.chat.anna`.
@@ -76,7 +78,10 @@ export declare class RoomWatch implements AsyncIterableIterator<RoomMember> {
     private _closed;
     /** Whether the current memberships have all been returned, so that only changes follow. */
     get isCurrent(): boolean;
-    /** Yields until `isCurrent`, without waiting for changes. Iterate over the watch itself to continue. */
+    /**
+     * Yields the current memberships, and ends at `isCurrent` without waiting for changes. Iterate over the watch itself
+     * to continue.
+     */
     current(): AsyncGenerator<RoomMember, void, undefined>;
     [Symbol.asyncIterator](): this;
     next(): Promise<IteratorResult<RoomMember, undefined>>;

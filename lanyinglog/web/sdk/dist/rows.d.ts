@@ -42,7 +42,10 @@ export type Change = {
 export declare function tableTopic(table: string): string;
 /** Rejects unknown options: a misspelt `linearizable` would silently make a read stale. */
 export declare function checkOptions(options: object, known: string[]): void;
-/** Returns `key` if it is valid. A prefix has a `least` of 0. Encoding would merge keys with lone surrogates. */
+/**
+ * Returns `key` if it is valid, and otherwise throws. A prefix has a `least` length of 0. Lone surrogates are refused,
+ * because encoding would merge such keys.
+ */
 export declare function checkKey(key: string, least?: number): string;
 /** Compares keys as nodes do, by their UTF-8. JavaScript's own order differs beyond U+FFFF. */
 export declare function compareKeys(key: string, other: string): number;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 0a4ab927d6115678 */
+/* lanyinglog, Apache-2.0, sources 184d72a06ae0accf */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
@@ -60,7 +60,7 @@ var Scope = class _Scope {
     child.onEnd(this.onEnd(() => child.end()));
     return child;
   }
-  /** Returns early if the scope ends. */
+  /** Waits for `seconds`, or until the scope ends. */
   sleep(seconds) {
     const sleeping = this.child();
     const timer = setTimeout(() => sleeping.end(), 1e3 * seconds);
@@ -241,7 +241,10 @@ var ConnectionStore = class extends LazyStore {
     this._onClient(client, scope);
     this._notifySoon();
   }
-  /** To the client, an error here is an outage: it keeps its calls, and asks again later. */
+  /**
+   * Calls the token function, and throws unless it returns a token of this user. To the client, such an error is an
+   * outage: it keeps its calls, and asks again later.
+   */
   async _fetchToken() {
     var _a;
     let token;
@@ -482,7 +485,7 @@ var SavedLines = class {
     this._tab = newName();
     this._prefix = `${prefixOfUser(user)}${room} `;
   }
-  /** The lines by name. It skips what is no line. */
+  /** Reads the lines from the storage, by name. It skips what is no line. */
   load() {
     const lines = /* @__PURE__ */ new Map();
     for (const key of this._keys()) {
@@ -517,13 +520,15 @@ var SavedLines = class {
   stop(name, { code, message, outcome }) {
     this._write(`${name} stopped`, { code, message, outcome });
   }
-  /** The line goes first, because without its other keys it would look new. */
+  /**
+   * Removes all keys of the line `name`. The line itself goes first, because without its other keys it would look new.
+   */
   remove(name) {
     for (const key of this._keys()) {
       if (key.split(" ")[0] === name) this._storage.removeItem(this._prefix + key);
     }
   }
-  /** Without the prefix. They are sorted, so that a line precedes its other keys. */
+  /** Returns this room's keys without the prefix. They are sorted, so that a line precedes its other keys. */
   _keys() {
     const keys = keysOf(this._storage).filter((key) => key.startsWith(this._prefix));
     return keys.map((key) => key.slice(this._prefix.length)).sort();
@@ -584,7 +589,7 @@ var SendQueue = class {
   get head() {
     return this._inOrder().find((line) => !line.stoppedBy);
   }
-  /** Returns false if the queue is full. */
+  /** Queues a new line, and saves it. Returns false if the queue is full. */
   add(text) {
     var _a, _b;
     this.sync();
@@ -634,7 +639,10 @@ var SendQueue = class {
       }
     }
   }
-  /** Returns a function that withdraws this attempt, and leaves earlier ones. */
+  /**
+   * Records that an attempt to send `line` begins. Returns a function that withdraws this attempt, and leaves earlier
+   * ones.
+   */
   beginAttempt(line) {
     if (line.ownAttemptAtMs < Infinity) return () => {
     };
@@ -649,14 +657,14 @@ var SendQueue = class {
     line.lastError = error;
     this._announce();
   }
-  /** No tab sends `line` again. */
+  /** Stops `line` with `error`, so that no tab sends it again. */
   stop(line, error) {
     this.sync();
     if (!this._lines.has(line.name)) return;
     line.stoppedBy = error;
     this._record(line, (saved) => saved.stop(line.name, error));
   }
-  /** The log has the line with this `key`, whatever its status was. */
+  /** Removes the line with this `key`, whatever its status was, and reports it as sent, because the log has it. */
   confirm(key, timestamp) {
     const line = this._find(key);
     if (!line) return;
@@ -664,7 +672,7 @@ var SendQueue = class {
     const sent = __spreadProps(__spreadValues({}, this._asShown(line)), { status: "sent", error: null });
     for (const listener of this.listeners) listener.onSent(sent, timestamp);
   }
-  /** It leaves a pending line, which some tab may be sending. */
+  /** Removes the failed or unknown line with this `key`. It leaves a pending line, which some tab may be sending. */
   discard(key) {
     const line = this._find(key);
     if (line == null ? void 0 : line.stoppedBy) this._remove(line);
@@ -686,7 +694,9 @@ var SendQueue = class {
     line.place = "memory";
     if (!this._tryStorage((saved) => saved.remove(line.name))) this._leftovers.add(line.name);
   }
-  /** Returns whether there is a storage, and `use` has succeeded. */
+  /**
+   * Calls `use` with the storage, and records its error. Returns whether there is a storage, and `use` has succeeded.
+   */
   _tryStorage(use) {
     if (!this._saved) return false;
     try {
@@ -778,7 +788,10 @@ var Sender = class {
       this._giveUp(line, "the log may have forgotten its name");
     else await this._publish(line);
   }
-  /** It is never resent, because the user may have seen it fail in another tab, and typed it again. */
+  /**
+   * Seeks a line that was removed from the storage in the history, and gives it up if it is not there. It is never
+   * resent, because the user may have seen it fail in another tab, and typed it again.
+   */
   async _resolveRemoved(line) {
     await this._confirmFromHistory(line);
     if (!this._isNext(line)) return;
@@ -937,7 +950,7 @@ var ReadMarks = class {
     this._user = _user;
     this._held = /* @__PURE__ */ new Map();
   }
-  /** The caller must subscribe to it at once. */
+  /** Returns the store with the mark of `room`. The caller must subscribe to it at once. */
   of(room) {
     if (!this._held.has(room)) {
       const mark = new ReadMark(this, `${escapeUser(this._user)}.${room}`);
@@ -1052,7 +1065,7 @@ var LINES_MAX = 1e4;
 var UNREAD_MAX = 100;
 var Timeline = class {
   constructor() {
-    /** As `before` of `history`, it gets the lines before these. It is null if there are none. */
+    /** The position to pass as `before` to `history`, for the lines before these. It is null if there are none. */
     this.before = null;
     this._entries = [];
     this._byKey = /* @__PURE__ */ new Map();
@@ -1124,7 +1137,10 @@ var RoomStore = class extends FeedStore {
     this._isMarkDue = false;
     this._timeline = new Timeline();
     this._acknowledged = [];
-    /** It stays after the room has loaded again, because lines that the user saw or awaited may be gone. */
+    /**
+     * The error that reported a gap in the log. It stays after the room has loaded again, because lines that the user saw
+     * or awaited may be gone.
+     */
     this._gap = null;
     this._loadOlder = () => {
       const reading = this._reading;
@@ -1208,7 +1224,10 @@ var RoomStore = class extends FeedStore {
       }
     }
   }
-  /** Unread lines are counted here, because a count at a node would cost a request for each new line. */
+  /**
+   * Loads older lines if they could be unread. The store counts those itself, because a count at a node would cost a
+   * request for each new line.
+   */
   _loadUnread() {
     const { mark } = this._readMark.getSnapshot();
     if (mark !== void 0 && this._timeline.lacksUnread(this._queue.user, mark)) this._loadOlder();
@@ -1230,7 +1249,7 @@ var RoomStore = class extends FeedStore {
     this._setError(null);
     this._loadUnread();
   }
-  /** Returns whether any of `lines` was unread. */
+  /** Moves the read mark to the newest of `lines` that another user wrote. Returns whether any was unread. */
   _advanceMark(lines) {
     var _a;
     const ofOthers = lines.filter((line) => line.author !== this._queue.user);
@@ -1246,7 +1265,10 @@ var RoomStore = class extends FeedStore {
     this._reading = void 0;
     this._isMarkDue = false;
   }
-  /** A line may come back before its acknowledgement, or before this tab finds it in the storage. */
+  /**
+   * Drops the unsent and acknowledged lines that have come back from the log, and makes the next snapshot. A line may
+   * come back before its acknowledgement, or before this tab finds it in the storage.
+   */
   _notify() {
     for (const { key } of this._queue.lines) {
       const timestamp = this._timeline.timestampOf(key);

@@ -25,14 +25,14 @@ export function wake(): void {
   for (const [end, signal] of sleepers) if (!signal) end()
 }
 
-/** A timer for which Node.js does not stay. */
+/** Sets a timer that does not keep a Node.js process alive. */
 export function setBackgroundTimer(work: () => void, ms: number): ReturnType<typeof setTimeout> {
   const timer = setTimeout(work, ms)
   ;(timer as { unref?(): void }).unref?.()
   return timer
 }
 
-/** Ends early on `signal`, and when the page resumes. */
+/** Waits for `seconds`. It ends early on `signal`, and when the page resumes. */
 export function sleep(
   seconds: number,
   signal?: Signal,
@@ -59,12 +59,12 @@ export function pause(seconds: number, signal?: Signal): Promise<void> {
 }
 
 /**
- * For a call on something that is closed. A caller that retries at once would otherwise never let timers and events
- * run, and freeze its page.
+ * Waits for the next turn of the event loop, before a call on something that is closed fails. A caller that retries at
+ * once would otherwise never let timers and events run, and freeze its page.
  */
 export const nextTurn = () => new Promise((resolve) => setTimeout(resolve))
 
-/** Pauses that double. */
+/** Waits between retries, twice as long each time, up to `_maxS`. */
 export class Backoff {
   private _next = BACKOFF_S.first
   constructor(private readonly _maxS: number) {}

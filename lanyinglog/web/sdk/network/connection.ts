@@ -50,15 +50,18 @@ export const enum Kind {
   partReceived = 89,
 }
 const SUBPROTOCOL = "lanyinglog.v2"
-/** To lose a connection with no more than this unconfirmed says nothing about its link. */
+/** The size of one packet. To lose a connection with no more than this unconfirmed says nothing about its link. */
 export const PACKET_BYTES = 1400
-/** A node drops a silent browser, and its own pings wait behind a long frame. */
+/**
+ * How often the client pings while a long frame is arriving. A node drops a silent browser, and its own pings wait
+ * behind that frame.
+ */
 const SEND_INTERVAL_S = 20
-/** After an app resumes, a connection that stays silent this long is replaced. */
+/** How long a connection may stay silent after an app resumes, before it is replaced. */
 const RESUME_S = 3
 
 export interface Credentials {
-  /** For a cluster with TLS. Node.js only. */
+  /** The TLS options for a cluster that uses TLS. Node.js only. */
   tls?: TlsOptions
   /** A token, or a function that returns one. The function is called again when a node refuses its token. */
   token?: string | (() => string | Promise<string>)
@@ -85,7 +88,7 @@ export class NodeConnection {
   _failure: NodeFailure | undefined
   /** Whether it has failed while it was needed. */
   _isMissed = false
-  /** Exists from the welcome on. */
+  /** Checks that the node is alive. It exists from the welcome on. */
   _watcher: Watcher | undefined
   /** Whether anybody waits for the node. Otherwise a silent connection is closed, and gets no spare. */
   _isNeeded = () => true
@@ -97,7 +100,7 @@ export class NodeConnection {
   _keptSMax = Infinity
   /** For how long it had been silent when it ended. That counts towards the timeouts of its users. */
   _silentS = 0
-  /** Until then it counts as active although no reply is due, because messages are likely. */
+  /** Until when it counts as active although no reply is due, because messages are likely. */
   _activeUntil = 0
   _hasDialed = false
   _helloAt = 0
@@ -108,19 +111,22 @@ export class NodeConnection {
   /** Whether its welcome is overdue. */
   _isOverdue = false
   _heardAt = 0
-  /** Sent since `_heardAt`. */
+  /** How many bytes were sent since `_heardAt`. */
   _unheardBytes = 0
   /** When the node last confirmed that it leads. */
   _ledAt = 0
   /** Which call of the token function its token is from. */
   _tokenNumber = 0
-  /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
+  /**
+   * Discards the token, so that whoever is forbidden retries with a new one. It exists only if the token was not
+   * fetched for this connection.
+   */
   _dropToken: (() => void) | undefined
   /** The node's reason, if it has rejected the token. */
   refusal: LanyingError | undefined
   /** For `network/socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
   isIdle?: () => boolean
-  /** Another connection waits for its socket, so it should get no further request. */
+  /** Whether it should get no further request, because another connection waits for its socket. */
   isDraining?: boolean
   /** The version of the routes, if it has changed since the welcome. */
   _routesVersion: number | undefined
@@ -132,11 +138,11 @@ export class NodeConnection {
   _unconfirmedBytes = 0
   /** Whether a user has asked for frames of any size. If the link proves slow, it must ask again on a new connection. */
   _expectsLarge = false
-  /** Exists while each read ends inside a frame. */
+  /** Measures how fast a frame arrives. It exists while each read ends inside a frame. */
   private _meter: TransferMeter | undefined
   private _openedAt = 0
   private _countedAt = now()
-  /** In both directions, since `_countedAt`. */
+  /** How many bytes it has carried in both directions since `_countedAt`. */
   private _carriedBytes = 0
   private _sentAt = 0
   private _transport: Transport | undefined
@@ -155,7 +161,10 @@ export class NodeConnection {
   /** The error frame that all handlers get when the connection ends. */
   private _lost!: Frame
 
-  /** With `_maySpan`, it may create a group whose filters also match topics of other logs. */
+  /**
+   * Prepares a connection, which `_open` then opens. With `_maySpan`, it may create a group whose filters also match
+   * topics of other logs.
+   */
   constructor(
     readonly address: string,
     readonly link: Link,
@@ -211,7 +220,10 @@ export class NodeConnection {
     this._ledAt = now()
   }
 
-  /** A silent connection must get no new write, which could then no longer end as `not_sent`. */
+  /**
+   * Whether the node has stopped answering, or its welcome is overdue. Such a connection must get no new write, which
+   * could then no longer end as `not_sent`.
+   */
   get _isSilent(): boolean {
     if (!this._watcher) return this._isOverdue
     return this._watcher._state >= State.silent
@@ -225,7 +237,10 @@ export class NodeConnection {
     return this._askedAt
   }
 
-  /** For a user that waits for messages, and fails after `timeout` without a node. Pages and apps spare their radio. */
+  /**
+   * Records that a user waits for messages, and fails after `timeout` without a node. The connection then stays active,
+   * unless it `mayRest`: pages and apps spare their radio.
+   */
   _expectMessages(timeout: number, mayRest: boolean): void {
     this._keptSMax = Math.min(this._keptSMax, timeout)
     if (!mayRest) this._activeUntil = Infinity
@@ -366,7 +381,9 @@ export class NodeConnection {
     this.send(Kind.ping, 0xffffffff, {})
   }
 
-  /** A send buffer that has shrunk since the last call shows that the node is reading. */
+  /**
+   * Counts the node as heard if the send buffer has shrunk since the last call, which shows that the node is reading.
+   */
   _noteDrain(): void {
     const waiting = this._transport!.bufferedAmount ?? 0
     if (waiting < this._waiting) {
@@ -387,7 +404,7 @@ export class NodeConnection {
     return kind === "unauthorized" || (kind === "no_welcome" && this._usesTls)
   }
 
-  /** Like `close`, when the network or the node has failed. */
+  /** Closes the connection because the network or the node has failed. Tells the link if a frame was on its way. */
   lose(why?: string, kind = this._kindOfLoss): void {
     if (this._isOpen && (this._meter || this._unconfirmedBytes > PACKET_BYTES)) this.link._noteBreak(this._openedAt)
     this.close(why || "closed or refused", kind)
@@ -395,7 +412,7 @@ export class NodeConnection {
   _closeSilent(): void {
     this.lose(`${this.address} is silent`, "silent")
   }
-  /** Like `close`, because of an `error` in the node's answer. */
+  /** Closes the connection because of an `error` in the node's answer. */
   _fail(error: unknown): void {
     this.close((error as Error).message, kindOf(error))
   }

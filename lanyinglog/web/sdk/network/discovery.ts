@@ -21,7 +21,10 @@ import { Spares } from "./spares.js"
 import type { StateReporter } from "./state.js"
 import { Tokens } from "./token.js"
 
-/** A node that has stopped leading would answer operations from its own state. So it is asked again after this time. */
+/**
+ * How long a node is trusted to lead before it is asked again. One that has stopped leading would answer operations
+ * from its own state.
+ */
 const LEADS_S = 2
 /** The timeout for the `token` function. A request in flight when the machine fell asleep may never end. */
 const TOKEN_S = 30
@@ -48,7 +51,7 @@ export interface RouteKeeper {
   readonly main: Servers
   readonly _hasRoutes: boolean
   readonly _reporter: StateReporter
-  /** Infinite if calls never fail fast. */
+  /** After how many seconds without a node calls fail fast. Infinite if they never do. */
   readonly _failFastAfter: number
   readonly _closesIdle: boolean
   learn(conn: NodeConnection, version?: number): Promise<void>
@@ -64,7 +67,7 @@ export class Servers {
   /** The name of the log. */
   readonly log: string
   _isClosed = false
-  /** Set when the log has been removed. */
+  /** The error for all users of the log, once it has been removed. */
   removal: LanyingError | undefined
   readonly tokens: Tokens
   /** Open connections, subscriptions and workers, which close with the client. */
@@ -74,7 +77,10 @@ export class Servers {
   /** The connections of all subscriptions. */
   readonly pool: Pool = new Pool(this, false)
   private readonly _leaderPool: Pool = new Pool(this, true)
-  /** A large request would hold up all behind it. Apps have too few sockets to keep those apart. */
+  /**
+   * The leader's connections for large requests, which would hold up all behind them. Apps have too few sockets to keep
+   * those apart.
+   */
   private readonly _largePool: Pool = IS_MINI ? this._leaderPool : new Pool(this, true)
   private readonly _spares = new Spares((suspect, wanted) => {
     this.tokens.expire()
@@ -92,7 +98,7 @@ export class Servers {
     addresses: string[],
     private readonly _credentials: Credentials,
     private readonly _logs: RouteKeeper,
-    /** Absent for `main`. */
+    /** The description of the log. Absent for `main`. */
     readonly route?: LogInfo,
   ) {
     this.log = route?.name ?? MAIN
@@ -118,7 +124,7 @@ export class Servers {
     return toLeader ? this._leader : this._anyNode
   }
 
-  /** Those that were given, and those that nodes have named. */
+  /** The addresses of the nodes: those that were given, and those that nodes have named. */
   get addresses(): string[] {
     return this._nodes._addresses
   }
@@ -247,7 +253,10 @@ export class Servers {
     this._anyNode._unreachableSince = Infinity
     this._reachability(conn._toLeader)._noteReached()
   }
-  /** One failure may mean that the whole log is down. `_keepTrying` finds out before any call fails fast. */
+  /**
+   * Starts the time without a leader, and that without any node. One failure may mean that the whole log is down, and
+   * `_keepTrying` finds out before any call fails fast.
+   */
   private _noteUnreachable(): void {
     this._leader._noteUnreachable()
     this._anyNode._noteUnreachable()
@@ -259,7 +268,10 @@ export class Servers {
     return this._logs._failFastAfter < Infinity && !this._isClosed && !this.removal
   }
 
-  /** Calls that fail fast seek no connection, so the client must. Returns whether it does. */
+  /**
+   * Seeks a connection in the background if calls may fail fast, and returns whether it does. Calls that fail fast seek
+   * none themselves.
+   */
   private _keepTrying(toLeader: boolean): boolean {
     if (!this._mayFailFast) return false
     const reachability = this._reachability(toLeader)
@@ -270,7 +282,7 @@ export class Servers {
     return true
   }
 
-  /** For a new call: a promise of its error if it must fail fast, and otherwise nothing. */
+  /** Returns a promise of an error if a new call must fail fast, and otherwise nothing. */
   _failFast(need: Need): Promise<never> | undefined {
     if (!this._mayFailFast) return
     const reachability = this._reachability(need !== Need.anyNode)
@@ -303,7 +315,7 @@ export class Servers {
     this._logs._reporter._tokenFailure = error && newFailure(this._nodes._given[0], "no_token", error.message)
     this._logs._reporter._update()
   }
-  /** For requests over HTTP: the nodes refuse the token, or without a `refusal`, one has accepted it. */
+  /** Records that the nodes refuse the token over HTTP, or without a `refusal`, that one has accepted it. */
   noteRefusal(refusal?: NodeFailure): void {
     this._logs._reporter._refusal = refusal
     this._logs._reporter._update()
@@ -334,7 +346,7 @@ export class Servers {
     this.seen.joins(conn.lineage)
   }
 
-  /** Over TCP, it also learns the other nodes, and which of them leads. */
+  /** Asks the node for its status. Over TCP, it also learns the other nodes, and which of them leads. */
   async _askStatus(conn: NodeConnection): Promise<Fields> {
     const status = unpack((await conn.ask(Kind.status, { log: this.log })).body) as Fields
     if (IS_MINI || isWeb(conn.address)) return status
@@ -343,7 +355,10 @@ export class Servers {
     return status
   }
 
-  /** The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original. */
+  /**
+   * Throws if the node belongs to another cluster or history, and otherwise learns its eras and the other nodes' web
+   * addresses. The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original.
+   */
   private _checkCluster({ address, welcome, lineage }: NodeConnection): void {
     const { cluster } = welcome
     const node = `${address} ${welcome.node}`
@@ -383,7 +398,7 @@ export class Servers {
     await this._logs.learn(conn, conn._routesVersion ?? (conn.welcome.routes as number | undefined) ?? 0)
   }
 
-  /** For the text of a timeout. */
+  /** Why the last node could not be used, for the text of a timeout. */
   get _reason(): string {
     return this._nodes._explain()?.text ?? ""
   }
@@ -393,7 +408,10 @@ export class Servers {
     return unavailable(`no node${which} was available for ${timeout} s: ${this._reason}`, outcome)
   }
 
-  /** For requests over HTTP. The push code of other releases calls it too (`push/context.ts`). */
+  /**
+   * Records that a request over HTTP has failed at `address`. The push code of other releases calls it too
+   * (`push/context.ts`).
+   */
   noteFailure(address: string, text: string, toLeader: boolean, kind: FailureKind = "unreachable"): void {
     this._noteFailure(newFailure(address, kind, text), toLeader)
   }

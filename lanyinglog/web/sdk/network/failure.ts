@@ -1,7 +1,7 @@
 /** Why a node could not be used. Code decides by the kind, and only people read the text. */
 import type { LanyingError } from "../errors.js"
 
-/** Later releases may add kinds. */
+/** The ways in which a node can fail a client. Later releases may add kinds. */
 export type FailureKind =
   | "unreachable"
   | "timeout"

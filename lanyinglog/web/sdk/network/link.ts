@@ -12,7 +12,7 @@ export { now }
 /** The size of a small frame. It takes 1.6 s at 20 kbit/s. */
 export const FRAME_BYTES = 4 << 10
 export const MEMORY_S = 60
-/** A connection that carries this much has room for any frame. */
+/** How many bytes a connection must carry to show that it has room for any frame. */
 export const PROVEN_BYTES = 2 << 20
 export const SLOW_BYTES_S = 32_000
 const STEP_S = 0.025
@@ -23,9 +23,9 @@ const QUEUE_S_MAX = 8
 /** What HTTP, which has no ping, adds to its timeouts on a slow link. */
 const SLOW_HTTP_S = 14
 const BREAKS_MAX = 2
-/** A node waits up to 2 s for a pusher before it answers. */
+/** The shortest timeout of a handshake or an HTTP request. A node waits up to 2 s for a pusher before it answers. */
 const ANSWER_S_MIN = 2.5
-/** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
+/** How long a client is active after a message. It then checks a quiet node, while a phone's radio is on anyway. */
 export const ACTIVE_S = 5
 
 /** Tells whether one transfer trickles. */
@@ -33,11 +33,13 @@ export class TransferMeter {
   private _bytes = 0
   private _since = now()
   private _slowSteps = 0
-  /** Of those steps together. */
+  /** The bytes and the seconds of the successive slow steps together. */
   private _slowBytes = 0
   private _slowS = 0
 
-  /** On a link that `wasSlow`, one slow step is enough: a browser sees few steps of a small frame. */
+  /**
+   * Starts to measure. On a link that `_wasSlow`, one slow step is enough: a browser sees few steps of a small frame.
+   */
   constructor(private readonly _wasSlow = false) {}
 
   /** Records that `size` more bytes have arrived, `seconds` after the last step. Returns `isSlow`. */
@@ -64,7 +66,10 @@ export class TransferMeter {
 }
 
 export interface Suspect {
-  /** A connection to `address` is late, and counts as silent at `silentAt`. This one may show that it is alive. */
+  /**
+   * Tells this connection that another one to `address` is late, and counts as silent at `silentAt`. This one may then
+   * show that the node is alive.
+   */
   doubt?(address: string, silentAt: number): void
   closeIfQuiet(silentS: number): void
 }
@@ -98,11 +103,14 @@ export class Link {
   answerS(timeouts: number): number {
     return Math.max(ANSWER_S_MIN, 2 * this._answeredInS) * 2 ** Math.max(0, timeouts - 2)
   }
-  /** The seconds that HTTP adds to that. */
+  /** The seconds that an HTTP request gets in addition to `answerS`. It is 0 unless the link is slow. */
   get patience(): number {
     return this._queueS ? SLOW_HTTP_S : 0
   }
-  /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
+  /**
+   * Closes all connections and streams that have been quiet for `silentS`, after which one has timed out. Each would
+   * otherwise cost a timeout of its own.
+   */
   suspectAll(silentS: number): void {
     for (const suspect of this.suspects) suspect.closeIfQuiet(silentS)
   }
@@ -115,7 +123,9 @@ export class Link {
     this._bytesS = meter._bytesS
     this._smallUntil = this._slowUntil = now() + MEMORY_S
   }
-  /** A connection was lost while a frame was on its way. */
+  /**
+   * Counts a connection that was lost while a frame was on its way. After `BREAKS_MAX` in a row, frames are kept small.
+   */
   _noteBreak(openedAt: number): void {
     if (openedAt >= this._brokeAt) {
       if (now() - this._brokeAt > MEMORY_S) this._breaks = 0
@@ -124,7 +134,10 @@ export class Link {
     }
     if (this._breaks >= BREAKS_MAX) this._smallUntil = now() + MEMORY_S
   }
-  /** One connection has carried `size` bytes, at least `PROVEN_BYTES`, in `seconds`. */
+  /**
+   * Forgets the breaks, because one connection has carried `size` bytes, at least `PROVEN_BYTES`, in `seconds`. If that
+   * was fast, the link also stops counting as slow.
+   */
   noteCarried(size: number, seconds: number): void {
     this._breaks = 0
     if (size >= 2 * SLOW_BYTES_S * seconds) this._smallUntil = this._slowUntil = 0

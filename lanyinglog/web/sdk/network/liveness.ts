@@ -49,7 +49,7 @@ interface Ping {
 
 /** Judges one connection, whose welcome came `_greetingS` after the hello. */
 export class Liveness {
-  /** Since the last answer that needed no ping. */
+  /** How long the last pings took, since the last answer that needed no ping. */
   private _pingTimesS: number[] = []
   private _heardAt = -Infinity
   private _ping: Ping | null = null
@@ -58,7 +58,7 @@ export class Liveness {
   private _wasPostponed = false
 
   constructor(
-    /** It may change between two pings, because an idle connection has more time. */
+    /** How long the node may be silent. It may change between two pings, because an idle connection has more time. */
     public _silenceS: number,
     private readonly _greetingS: number,
   ) {}
@@ -75,12 +75,18 @@ export class Liveness {
     return this._ping?._silentAt ?? Infinity
   }
 
-  /** Another connection to the node is late, and counts as silent at `silentAt`. Both then cost one wait. */
+  /**
+   * Makes the next check ping, because another connection to the node is late, and counts as silent at `silentAt`. Both
+   * then cost one wait.
+   */
   doubt(silentAt: number): void {
     this._doubtedUntil = silentAt
   }
 
-  /** The late answers were the server's fault, so the next ones must count as late too. */
+  /**
+   * Forgets how long the last pings took. The late answers were the server's fault, so the next ones must count as late
+   * too.
+   */
   _forgetRoundTrip(): void {
     this._pingTimesS = []
   }

@@ -4,7 +4,7 @@ import type { NodeFailure } from "./failure.js"
 import { now } from "../platform/platform.js"
 
 export const SERVERS_MAX = 64
-/** For this long after a node has failed a reader, readers prefer the others. */
+/** How long readers prefer other nodes after one has failed a reader. */
 const AVOIDED_S = 60
 
 interface NodeRecord {
@@ -21,7 +21,7 @@ export class NodeTable {
   /** The leader according to the last status, even if it can't be reached. */
   private _namedLeader: string | undefined
   private _lastAvoided: string | undefined
-  /** A node that fails moves to the end. */
+  /** What is known of each address, in the order in which to try them. A node that fails moves to the end. */
   private _records = new Map<string, NodeRecord>()
   readonly _given: string[]
 
@@ -93,7 +93,10 @@ export class NodeTable {
     return !!name && this._records.get(address as string)?._name === name
   }
 
-  /** What a node has refused as the leader says nothing about its use for readers. */
+  /**
+   * Records `failure`, and moves its node to the end. Readers avoid the node only if it was silent or has failed a
+   * reader: what it has refused as the leader says nothing about its use for them.
+   */
   _record(failure: NodeFailure, toLeader: boolean): void {
     const { address } = failure
     const record = this._records.get(address)
@@ -109,7 +112,10 @@ export class NodeTable {
     this._records.set(address, record)
   }
 
-  /** A node that was only late must not stay behind one that is still silent. */
+  /**
+   * Clears the failure of a node that has answered. If it was silent, it moves to the front: a node that was only late
+   * must not stay behind one that is still silent.
+   */
   _noteAnswer(address: string, isLeader: boolean): void {
     const record = this._records.get(address)
     if (isLeader) this._leader = address

@@ -12,16 +12,19 @@ import type { Signal } from "../platform/types.js"
 import { hold } from "./socket_limit.js"
 
 /**
- * In Node.js, all placeholders pause, try and leave together. A WebSocket keeps the process alive, so a program that has
- * nothing else to do ends in a pause. Presence outlasts it.
+ * The seconds for which placeholders pause, try and stay in Node.js, which they all do together. A WebSocket keeps the
+ * process alive, so a program that has nothing else to do ends in a pause. Presence outlasts it.
  */
 const NODE_S = { pause: 3, attempt: 3, stay: 60 }
-/** A connection that lasted this long resets the backoff, even if no message arrived. */
+/** How long a connection must last to reset the backoff, even if no message arrived. */
 export const STABLE_S = 3
 
 let attemptAt = -Infinity
 
-/** Runs until `signal` is aborted. Throws a permanent error. */
+/**
+ * Keeps a subscription without credit open until `signal` is aborted, and reconnects as needed. Throws a permanent
+ * error.
+ */
 export async function runPlaceholder(servers: Servers, header: object, signal: Signal): Promise<void> {
   const { pool } = servers
   const backoff = servers.backoff(false)
@@ -41,7 +44,7 @@ export async function runPlaceholder(servers: Servers, header: object, signal: S
   }
 }
 
-/** Returns when the subscription has ended, and releases `conn`. */
+/** Subscribes on `conn` without credit, and releases `conn` when that subscription has ended. */
 async function subscribe({ pool }: Servers, conn: NodeConnection, header: object, signal: Signal): Promise<void> {
   let request = 0
   let leave = () => {}

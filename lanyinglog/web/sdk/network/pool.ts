@@ -10,11 +10,14 @@ import { unavailable } from "../errors.js"
 import { type NodeFailure, failureOf } from "./failure.js"
 import { IS_MINI } from "../platform/platform.js"
 
-/** A node answers further concurrent requests of a connection with `busy`. */
+/** How many requests one connection to the leader may have in flight. A node answers further ones with `busy`. */
 const REQUESTS_MAX = 4
-/** That limit does not apply to publishes, so 64 of them share a connection. */
+/**
+ * The share of a slot that a publish takes. `REQUESTS_MAX` does not apply to publishes, so 64 of them share a
+ * connection.
+ */
 export const PUBLISH_SLOTS = 1 / 16
-/** A request with a longer body is large. */
+/** The longest body of a request that does not count as large. */
 export const SMALL_BYTES_MAX = 16 << 10
 const LEADER_CONNECTIONS_MAX = 8
 const LINGER_S = 10
@@ -68,7 +71,10 @@ export class Pool {
     })
   }
 
-  /** Gives a slot back. That of the subscription `request` is free only when the node has confirmed its end. */
+  /**
+   * Gives a slot back, and ends the subscription `request`, if there is one. Its slot is free only when the node has
+   * confirmed that end.
+   */
   release(conn: NodeConnection, request = 0, slots = 1): void {
     const usage = this._usage.get(conn)
     conn.forget(request)
@@ -85,7 +91,10 @@ export class Pool {
     else free()
   }
 
-  /** Sends new users to another node than that of `conn`, if there is one. */
+  /**
+   * Records `error` for the node of `conn`, and gives its connections no new users. These go to another node, if there
+   * is one.
+   */
   retire({ address, _isOpen, _isSilent }: NodeConnection, error: unknown): void {
     if (!_isOpen || _isSilent) return // its failure is recorded already, and newer connections may be fine
     this._servers._noteFailure(failureOf(address, error), this._toLeader)

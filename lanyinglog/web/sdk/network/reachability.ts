@@ -7,7 +7,7 @@ import { setBackgroundTimer } from "./backoff.js"
 import { type NodeConnection, now } from "./connection.js"
 import type { NodeFailure } from "./failure.js"
 
-/** A user that has lost its connection seeks the next within this time, or no longer needs one. */
+/** How soon a user that has lost its connection seeks the next. After that it no longer needs one. */
 const RETRY_MS = 1100
 
 export class Reachability {
@@ -25,7 +25,10 @@ export class Reachability {
   _unreachableSince = Infinity
   private _timer: ReturnType<typeof setTimeout> | undefined
 
-  /** `_keepTrying` is called when no user tries any more, and returns whether the client itself does. */
+  /**
+   * Takes two callbacks. `_onChange` is called at each update. `_keepTrying` is called when no user tries any more, and
+   * returns whether the client itself does.
+   */
   constructor(
     private readonly _onChange: () => void,
     private readonly _keepTrying: () => boolean,
@@ -36,7 +39,9 @@ export class Reachability {
     return this._failure ?? [...this._connections].find((conn) => conn._isSilent)?._silence
   }
 
-  /** A node that takes no further connection may still serve those that it has. */
+  /**
+   * Whether any connection is not silent. A node that takes no further connection may still serve those that it has.
+   */
   get _canServe(): boolean {
     return [...this._connections].some((conn) => !conn._isSilent)
   }
@@ -51,7 +56,10 @@ export class Reachability {
     this._update()
   }
 
-  /** Call it after each change of a field. */
+  /**
+   * Reports a change, and starts or stops the timer that notices when no user tries any more. Call it after each change
+   * of a field.
+   */
   _update(): void {
     if (this._seekers || (!this._failure && this._unreachableSince === Infinity)) {
       clearTimeout(this._timer)

@@ -19,7 +19,7 @@
 import { now } from "../platform/platform.js"
 
 const REPLACEMENTS_MAX = 3
-/** A connection that needs no spare for this long has been a good one. */
+/** How long a connection must need no spare to count as a good one. */
 const APART_S = 8
 /** How long a client stays with a late edge before it tries the others again. */
 const EDGE_KEPT_S = 20
@@ -34,7 +34,7 @@ export class Replacements {
   /** When `_noteLateEdge` last lowered the count. */
   private _othersTriedAt = -Infinity
 
-  /** On a slow `_link`, spares count as recent for longer. */
+  /** Takes the client's link, because spares count as recent for longer on a slow one. */
   constructor(private readonly _link: { readonly _queueS: number }) {}
 
   /** Whether so many replacements in a row have not helped that a silent connection is kept. */

@@ -20,11 +20,14 @@ import type { NodeTable } from "./node_table.js"
 import { IS_MINI, isOffline, onOnline } from "../platform/platform.js"
 import { SILENCE_S } from "./watcher.js"
 
-/** Concurrent attempts of all searches; with 1,000 at once, all would be overdue. */
+/** The most concurrent attempts of all searches. With 1,000 at once, all would be overdue. */
 const CONNECTING_MAX = 64
-/** Concurrent attempts of one search. */
+/** The most concurrent attempts of one search. */
 const CANDIDATES_MAX = 5
-/** Chromium delays each WebSocket by up to 5 s after about 14 have failed, so a page that is offline rarely dials. */
+/**
+ * How long a page that is offline pauses between rounds. Chromium delays each WebSocket by up to 5 s after about 14
+ * have failed.
+ */
 const OFFLINE_PAUSE_S = 60
 const CHECK_MS = 100
 const HEAD_START_S = 0.1
@@ -32,7 +35,10 @@ const HEAD_START_S = 0.1
 const REFUSALS_MAX = 5
 const POLL_S = { first: 0.02, election: 0.1, max: 1 }
 const ELECTION_S = 2
-/** Polls do not wait for each other, or a distant client would hear of the new leader a round trip late. */
+/**
+ * The most unanswered polls of one node. Polls do not wait for each other, or a distant client would hear of the new
+ * leader a round trip late.
+ */
 const POLLS_IN_FLIGHT_MAX = 4
 
 /** What a search needs of `Servers`, which explains the members. */
@@ -57,12 +63,15 @@ export interface SearchOptions {
   _pending: Set<NodeConnection>
   /** The address of the connection that a spare is sought for. */
   _suspect: string | undefined
-  /** Gets the number of rounds in a row in which every node that answered has refused the token or the certificate. */
+  /**
+   * Called after each round that has found nothing. It gets the number of rounds in a row in which every node that
+   * answered has refused the token or the certificate.
+   */
   _onFailedRound: (refusals: number, refusal?: NodeFailure) => void
 }
 
 export class Search {
-  /** Oldest first. */
+  /** The attempts that are open, oldest first. */
   private readonly _attempts = new Set<NodeConnection>()
   /** The attempts of this round. */
   private _tried: NodeConnection[] = []
@@ -80,7 +89,7 @@ export class Search {
     private readonly _options: SearchOptions,
   ) {}
 
-  /** Returns null if the connection is no longer wanted. */
+  /** Tries the nodes until one can be used, and returns its connection. Returns null if that is no longer wanted. */
   async _run(): Promise<NodeConnection | null> {
     const servers = this._servers
     const { _toLeader: toLeader, _suspect: suspect } = this._options
@@ -234,7 +243,7 @@ export class Search {
     this._wake()
   }
 
-  /** Returns when the node is the one that is sought. Throws if it is not worth waiting for. */
+  /** Waits until the node has the role that is sought. Throws if it is not worth waiting for. */
   private async _checkRole(conn: NodeConnection): Promise<void> {
     const servers = this._servers
     if (IS_MINI || isWeb(conn.address)) {

@@ -18,7 +18,7 @@ const CHECK_MS = 20
 interface Connection {
   readonly _isOpen: boolean
   readonly welcome?: object
-  /** Absent until the connection is in use. */
+  /** Whether closing the connection would cost its users no more than a reconnect. Absent until it is in use. */
   isIdle?: () => boolean
   isDraining?: boolean
   readonly _isSilent: boolean

@@ -8,27 +8,33 @@ import { Spare, State } from "./liveness.js"
 
 /** How long a spare waits for the user of the lost connection, who first pauses for up to a second. */
 const CLAIM_MS = 1500
-/** A spare that is no better is given up after this long, because another node may lead by then. */
+/** How long a spare that is no better is kept. It is then given up, because another node may lead by then. */
 const REDIAL_S = 2.5
-/** An earlier acknowledgement on a spare proves nothing: a late server has had the resent write for longer. */
+/**
+ * How many periods of silence a spare must last before an acknowledgement shows that it is good. An earlier one proves
+ * nothing: a late server has had the resent write for longer.
+ */
 const PROVING_SILENCES = 2
 
 type Opening = Promise<NodeConnection | null>
 interface SpareSearch {
   _opening: Opening
   _conn?: NodeConnection
-  /** Exists when somebody has taken the search over. */
+  /** Whether the spare is still wanted by whoever has taken the search over. Absent until somebody has. */
   _wanted?: () => boolean
   _timer?: ReturnType<typeof setTimeout>
 }
 
 export class Spares {
-  /** By the connection that each may replace. */
+  /** The searches for spares, by the connection that each may replace. */
   private readonly _searches = new Map<NodeConnection, SpareSearch>()
 
   constructor(private readonly _search: (suspect: NodeConnection, wanted: () => boolean) => Opening) {}
 
-  /** Call it when the state of `conn` has changed, and when it has ended. */
+  /**
+   * Starts or gives up the search for a spare of `conn`. Call it when the state of `conn` has changed, and when it has
+   * ended.
+   */
   _update(conn: NodeConnection): void {
     const search = this._searches.get(conn)
     const state = conn._watcher!._state
@@ -41,7 +47,10 @@ export class Spares {
     else if (!search && conn._isNeeded()) void this._dial(conn)
   }
 
-  /** The spare of a lost connection of this kind, if there is one. */
+  /**
+   * Takes over the search for a spare of a lost connection of this kind, and returns its result. Returns nothing if
+   * there is none.
+   */
   _claim(toLeader: boolean, maySpan: boolean, wanted: () => boolean): Opening | undefined {
     for (const [lost, search] of this._searches) {
       if (lost._isOpen || lost._toLeader !== toLeader || lost._maySpan !== maySpan) continue

@@ -1,11 +1,14 @@
 import { longestPauseS, resumedAt } from "./backoff.js"
 import { isOffline, now, realNow } from "../platform/platform.js"
 
-/** How long the function's failure stands in for another call, so that all pages do not storm a login that is down. */
+/**
+ * For how long a failure of the token function is repeated in place of another call, so that all pages do not storm a
+ * login that is down.
+ */
 const PAUSE_S = { first: 0.02, max: 2 }
-/** A function that has failed for this long, and not because of the network, shows that the session has ended. */
+/** How long the token function must fail, and not because of the network, to show that the session has ended. */
 const ENDED_S = 2
-/** How `fetch`, axios and `wx.request` fail without an answer, and the status of a backend that is down. */
+/** Matches how `fetch`, axios and `wx.request` fail without an answer, and the status of a backend that is down. */
 const NETWORK_ERROR = /TypeError|AbortError|network|timeout|request:fail|^(?![^]*\b40[13]\b)[^]*\b5\d\d\b/i
 
 /**
@@ -17,7 +20,7 @@ export class Tokens {
   newest: string | undefined
   readonly _isGiven: boolean
   readonly canRenew: boolean
-  /** The same, until it is dropped. */
+  /** The newest token, until it is dropped. */
   kept: string | undefined
   /** How often the function has been called, which is also the number of its last token. */
   calls = 0
@@ -25,7 +28,10 @@ export class Tokens {
   private _failure?: { error: unknown; at: number; pauseS: number; resumedAt: number }
   private _refusedSince = Infinity
 
-  /** `_onOutcome` gets the function's error when the session has ended, and nothing when the function has returned. */
+  /**
+   * Takes a token, or a function that returns one. `_onOutcome` gets the function's error when the session has ended,
+   * and nothing when the function has returned.
+   */
   constructor(
     private readonly _source: string | (() => string | Promise<string>) | undefined,
     private readonly _onOutcome: (error?: Error) => void,
@@ -81,7 +87,9 @@ export class Tokens {
   }
 }
 
-/** It fails only with an Error, whereas `wx` rejects with `{ errMsg }`. */
+/**
+ * Calls the token function, and checks its result. It fails only with an Error, whereas `wx` rejects with `{ errMsg }`.
+ */
 async function fetchToken(source: () => string | Promise<string>): Promise<string> {
   let token
   try {

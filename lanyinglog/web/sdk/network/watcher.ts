@@ -40,7 +40,10 @@ export class Watcher implements Suspect {
   private _checkAt = Infinity
   /** When the ping was sent that has no answer yet. */
   private _pingedAt: number | undefined
-  /** Whether that ping has its cause elsewhere. To pass such a doubt on would make connections ping in turns. */
+  /**
+   * Whether that ping was caused by another connection's doubt. To pass such a doubt on would make connections ping in
+   * turns.
+   */
   private _isDoubted = false
 
   constructor(

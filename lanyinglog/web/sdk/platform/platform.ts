@@ -13,7 +13,10 @@ import { digest } from "./sha256.js"
 export const IS_MINI: boolean = false
 export const isMiniProgram = (): boolean => false
 
-/** Throws `unsupported` if the platform lacks something. */
+/**
+ * Checks that the platform has what the client needs, and throws `unsupported` if not. In apps, it also adopts the mini
+ * program's API.
+ */
 export function setUp(_program?: MiniProgram): void {
   if (!hasTcp()) requireWebSocket() // in Node.js, TCP and the calls over HTTP work without it
   if (!globalThis.fetch) throw lacking("fetch")
@@ -69,12 +72,15 @@ export async function openTcp(listener: SocketListener, address: string, tls?: T
 }
 
 export const newCanceller = (): Canceller => new AbortController()
-/** With its cache, Firefox would hold a request until another tab's stream of the same URL has ended. */
+/**
+ * Sends an HTTP request. An event stream bypasses the cache, with which Firefox would hold a request until another
+ * tab's stream of the same URL has ended.
+ */
 export function sendHttp(url: string, request: HttpRequest): Promise<HttpResponse> {
   const isStream = request.headers.accept?.startsWith("text/event-stream")
   return fetch(url, (isStream ? { ...request, cache: "no-store" } : request) as RequestInit)
 }
-/** A browser does not say whether it was the network or CORS. */
+/** The words for a request that has got no response. A browser does not say whether it was the network or CORS. */
 export const NO_ANSWER: string = "does not answer, or lacks this page in web_origins"
 
 /**
@@ -113,23 +119,26 @@ export function onOnline(listener: () => void): () => void {
 }
 /** Whether the browser says that it has no network. A node on the same machine answers all the same. */
 export const isOffline = (): boolean => globalThis.navigator?.onLine === false
-/** In apps, it calls the listeners of `onResume`. */
+/** Calls the listeners of `onResume` in apps, and does nothing elsewhere. */
 export function resume(): void {}
 
-/** Seconds, for timeouts. In apps it stands still in the background. */
+/** Returns monotonic seconds, for timeouts. In apps this clock stands still in the background. */
 export const now = (): number => performance.now() / 1000
-/** Seconds, for what expires at the nodes, whose time does not stand still. */
+/**
+ * Returns monotonic seconds that also pass in the background, for what expires at the nodes, whose time does not stand
+ * still.
+ */
 export const realNow = now
 export const inMicrotask = (work: () => void): void => queueMicrotask(work)
-/** In Node.js, after the I/O that is ready. Elsewhere in a microtask. */
+/** Runs `work` soon: in Node.js after the I/O that is ready, and elsewhere in a microtask. */
 export const afterIo = (work: () => void): unknown => (globalThis.setImmediate ?? queueMicrotask)(work)
 
 const encoder = /* @__PURE__ */ new TextEncoder()
 const decoder = /* @__PURE__ */ new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 export const toBytes = (text: string): Uint8Array => encoder.encode(text)
-/** Throws unless `data` is UTF-8. */
+/** Decodes `data` as UTF-8, and throws if it is not. */
 export const toText = (data: Uint8Array): string => decoder.decode(data)
-/** Replaces what is not UTF-8, and drops a byte order mark. */
+/** Decodes `data` as UTF-8. It replaces what is not, and drops a byte order mark. */
 export const toLenientText = (data: Uint8Array): string => new TextDecoder().decode(data)
 export const PRINTABLE = /^( |[^\p{C}\p{Z}])+$/u
 export const WORD = /^[\p{L}\p{N}_]{1,64}$/u
@@ -138,7 +147,10 @@ export const WORD = /^[\p{L}\p{N}_]{1,64}$/u
 export const needsSeed = (): boolean => false
 export function setSeed(_seed: string): void {}
 export const randomBytes = (count: number): Uint8Array => crypto.getRandomValues(new Uint8Array(count))
-/** A page from plain HTTP has no `crypto.subtle`. `digest` only stands in, because it takes over ten times as long. */
+/**
+ * Returns the SHA-256 of `data`. Our own `digest` takes over ten times as long, so it only stands in on a page from
+ * plain HTTP, which has no `crypto.subtle`.
+ */
 export async function sha256(data: Uint8Array): Promise<Uint8Array> {
   if (!crypto.subtle) return digest(data)
   return new Uint8Array(await crypto.subtle.digest("SHA-256", data as BufferSource))

@@ -1,5 +1,5 @@
 /**
- * `platform/platform.ts`, which describes the exports, for React Native and mini programs.
+ * Implements `platform.ts`, which describes the exports, for React Native and mini programs.
  *
  * It names a global only after `typeof`, because even `globalThis` may be missing. Its state belongs to the app, and
  * not to one client.
@@ -22,12 +22,20 @@ declare global {
 }
 declare const WebSocket: any, fetch: any, AbortController: any, crypto: any, window: any
 
-/** The platform's own timeouts, which an app may have shortened. Ours end no later. */
+/**
+ * The timeouts that we ask of the platform, whose own an app may have shortened. The client's timeouts end no later.
+ */
 const TIMEOUT_MS = { connect: 24_000, request: 60_000 }
-/** On a dead network, the platform may never report the end of a socket that we have closed. */
+/**
+ * How long after `close` a socket counts as free at the latest. On a dead network, the platform may never report its
+ * end.
+ */
 const CLOSE_MS = 3000
 const TICK_MS = 1000
-/** A longer step of the clock, despite the ticks, means that the app was suspended or the time was set. */
+/**
+ * The longest step of the clock that counts as active time. A longer one, despite the ticks, means that the app was
+ * suspended or the time was set.
+ */
 const STEP_S_MAX = 2
 
 // Hermes lacks this symbol. What Babel, TypeScript and esbuild make of `for await` looks it up on each use.
@@ -79,7 +87,10 @@ export const openTcp = (_listener: SocketListener, address: string, _tls?: TlsOp
 
 let openedAt = 0
 
-/** In an app, uni-app names a socket by `Date.now()`. The limit is for a clock that a test has stopped. */
+/**
+ * Opens a socket, but never two in one millisecond: in an app, uni-app names a socket by `Date.now()`. The limit of the
+ * wait is for a clock that a test has stopped.
+ */
 function connectSocket(options: Parameters<MiniProgram["connectSocket"]>[0]): SocketTask {
   for (let turns = 0; Date.now() === openedAt && turns < 1e6; turns++);
   const task = program!.connectSocket(options)
@@ -155,7 +166,7 @@ export function newCanceller(): Canceller {
   return { signal, abort }
 }
 
-/** It resolves when the whole response is there. */
+/** Sends an HTTP request, and resolves when the whole response is there. */
 export function sendHttp(url: string, { method, headers, body, signal }: HttpRequest): Promise<HttpResponse> {
   const header = { ...headers, "content-type": "application/json" } // Android sends no body without a type
   return new Promise((resolve, reject) => {
@@ -196,7 +207,10 @@ export async function askToNotify(): Promise<never> {
 const resumeListeners = new Set<() => void>()
 let ticker: number | undefined
 
-/** Each open client listens, so the clock ticks for as long as there is one. */
+/**
+ * Calls `listener` when the app resumes, and returns what undoes this. Each open client listens, so the clock ticks for
+ * as long as there is one.
+ */
 export function onResume(listener: (isNetworkNew?: boolean) => void): () => void {
   if (!resumeListeners.size) ticker = setInterval(now, TICK_MS)
   resumeListeners.add(listener)
@@ -210,7 +224,10 @@ export const resume = (): void => [...resumeListeners].forEach((listener) => lis
 
 let [readAt, activeS, realS] = [Date.now(), 1, 1]
 
-/** If the background counted, a publish in flight would fail on return, and its user would send the message again. */
+/**
+ * Returns the seconds for which the app has been active. If the background counted, a publish in flight would fail on
+ * return, and its user would send the message again.
+ */
 export function now(): number {
   const time = Date.now()
   const stepS = Math.max(0, time - readAt) / 1000
@@ -226,8 +243,9 @@ export const inMicrotask = (work: () => void): void => void Promise.resolve().th
 export const afterIo = inMicrotask
 
 /**
- * WeChat on Android has no Unicode properties, so the build lists their ranges, as the steps between their ends. Each
- * step is divided by 26, and written as the quotient, unless that is 0, and a letter for the remainder.
+ * The ranges of printable characters and of those of words, which the build lists because WeChat on Android has no
+ * Unicode properties. They are written as the steps between their ends. Each step is divided by 26, and written as the
+ * quotient, unless that is 0, and a letter for the remainder.
  */
 declare const RANGES: { printable: string; word: string }
 function patternOf(steps: string, repeats: string): RegExp {
@@ -250,7 +268,10 @@ export const needsSeed = (): boolean => !seed && !hasCrypto()
 export function setSeed(given: string): void {
   seed ??= given
 }
-/** Never `Math.random`: two phones with equal producer ids would lose messages silently. */
+/**
+ * Returns random bytes from the platform, or else from a node's seed. It never uses `Math.random`: two phones with
+ * equal producer ids would lose messages silently.
+ */
 export function randomBytes(count: number): Uint8Array {
   const bytes = new Uint8Array(count)
   if (hasCrypto()) return crypto.getRandomValues(bytes)

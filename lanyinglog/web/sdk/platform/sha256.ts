@@ -1,7 +1,10 @@
 /** SHA-256 (FIPS 180-4), for apps and for pages from plain HTTP, which have no `crypto.subtle`. */
 const PRIMES: number[] = []
 for (let number = 2; PRIMES.length < 64; number++) if (PRIMES.every((prime) => number % prime)) PRIMES.push(number)
-/** The constants are the first 32 bits of the fractions of roots. A double has 18 bits to spare for that. */
+/**
+ * Returns the first 32 bits of the fraction of `root`, which is how the constants are defined. A double has 18 bits to
+ * spare for that.
+ */
 const fraction = (root: number) => ((root % 1) * 2 ** 32) | 0
 const INITIAL = PRIMES.slice(0, 8).map(Math.sqrt).map(fraction)
 const ROUND = PRIMES.map(Math.cbrt).map(fraction)

@@ -1,6 +1,6 @@
 /** UTF-8 for apps, which lack `TextEncoder` or `TextDecoder`. ECMAScript's functions for URLs do the conversion. */
 
-/** Bytes become the arguments of a call, of which engines allow only so many. */
+/** How many bytes are converted at a time. They become the arguments of a call, of which engines allow only so many. */
 const CHUNK_BYTES = 4096
 /** A character beyond ASCII, or as much of one as `TextDecoder` replaces with one U+FFFD (Unicode, table 3-7). */
 const SEQUENCE = new RegExp(

@@ -29,7 +29,10 @@ function itemsOf(part: JointPart): ConditionItem[] {
   return part._items
 }
 
-/** Parts share no run, because a node reads the sum of an increment only if that is alone in its run. */
+/**
+ * Encodes `parts` as one batch. Parts share no run, because a node reads the sum of an increment only if that is alone
+ * in its run.
+ */
 export function encodeJoint(id: Uint8Array, number: number, parts: JointPart[], attempt?: Attempt): Uint8Array {
   const runs = parts.flatMap((part) => encodeRuns(part.drafts))
   const items = parts.flatMap(itemsOf)
@@ -58,9 +61,9 @@ function addWrites(part: JointPart, written: Map<string, boolean>): boolean {
   return true
 }
 
-/** The choices of one producer or worker. */
+/** Chooses the parts that one producer or worker joins, and stops joining while refusals are frequent. */
 export class Joiner {
-  /** The parts that have yet to make up for refusals. */
+  /** How many parts must yet be stored to make up for refusals. */
   private _debt = 0
 
   /** The first parts of `waiting` that may form a joint batch. */

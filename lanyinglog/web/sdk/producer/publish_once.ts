@@ -11,7 +11,7 @@ import { compareKeys } from "../rows.js"
 
 const idOf = async (...parts: Uint8Array[]) => (await sha256(join(parts))).subarray(0, 16)
 
-/** So that equal messages have equal bytes. */
+/** Returns `draft` with its headers sorted, so that equal messages have equal bytes. */
 function withSortedHeaders(draft: Draft): Draft {
   const pairs = draft.headers && Object.entries(unpack(draft.headers) as object)
   const headers = pairs && pack(Object.fromEntries(pairs.sort(([name], [other]) => compareKeys(name, other))))

@@ -25,14 +25,14 @@ import { PacedUploads, SLOW_WINDOW } from "./uploads.js"
 
 /** The size of the send buffer. When it is full, a publish fails. */
 const QUEUE_BYTES_MAX = 64 << 20
-/** On a browser's slow network, a full batch would exceed the silence timeout. */
+/** The largest batch over a WebSocket. On a browser's slow network, a full batch would exceed the silence timeout. */
 const WEB_BATCH_BYTES = 256 << 10
 const COALESCE_S = 0.01
 const DRAIN_S = 0.1
 const TICK_S = 0.25
 /**
- * After this long idle, it takes a new producer id. The log forgets idle producers eventually, and could then not
- * deduplicate a batch whose reply is lost.
+ * After how long idle a publisher takes a new producer id. The log forgets idle producers eventually, and could then
+ * not deduplicate a batch whose reply is lost.
  */
 const IDLE_S = 3600
 /** The part of a frame before its batch, and the batch's head. */
@@ -43,7 +43,7 @@ export interface Ack {
   log: string
   seq: number
   timestamp: bigint
-  /** An earlier attempt had already stored the message. It is stored only once. */
+  /** Whether an earlier attempt had already stored the message. It is stored only once. */
   duplicate: boolean
 }
 
@@ -55,7 +55,7 @@ export interface Call {
   deadline?: number
 }
 interface Segment {
-  /** Rises with each call. */
+  /** Its place among all calls, which rises with each. */
   order: number
   drafts: Draft[]
   conditions?: Uint8Array
@@ -403,7 +403,7 @@ export class Publisher {
     this._failAll(why, outcomeUnknown(why.message))
   }
 
-  /** Fails every call: with `unknown` if its messages may be stored. */
+  /** Fails every call: with `unknown` if its messages may be stored, and otherwise with `unsent`. */
   private _failAll(unsent: LanyingError, unknown = new LanyingError(unsent.code, unsent.message, "unknown")): void {
     this._sequencer.giveUp(unknown, unsent)
     this._deliver()

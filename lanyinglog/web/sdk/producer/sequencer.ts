@@ -38,7 +38,7 @@ export interface InflightBatch<B> {
   number: number
   encoded: Uint8Array
   state: State
-  /** One of its attempts ended without a reply. */
+  /** Whether one of its attempts ended without a reply, so that the log may have it. */
   tainted: boolean
   sentAt: number
   heldAt: number
@@ -46,7 +46,7 @@ export interface InflightBatch<B> {
   error?: LanyingError
   _reduction?: Reduction<B>
 }
-/** A joint batch is sent with the first of `_parts` only. */
+/** The state of a refused joint batch that is sent again with only the first of `_parts`. */
 interface Reduction<B> {
   _parts: B[]
   _rejected: [B, LanyingError][]

@@ -7,12 +7,15 @@ import { Kind, type NodeConnection, PACKET_BYTES } from "../network/connection.j
 import { FRAME_BYTES, MEMORY_S, SLOW_BYTES_S, TransferMeter, now } from "../network/link.js"
 import { randomBytes } from "../platform/platform.js"
 
-/** More than this is not sent at once without a probe. */
+/** The most bytes that are sent at once without a probe. */
 const LARGE_BYTES = 32 << 10
 const PROBE_PINGS = 6
-/** A probe that takes longer, although its replies did not trickle, is repeated one ping at a time. */
+/**
+ * How long a probe may take. One that takes longer, although its replies did not trickle, is repeated one ping at a
+ * time.
+ */
 const PROBE_S_MAX = 1
-/** Small batches or parts in flight. */
+/** How many small batches or parts may be in flight on a slow link. */
 export const SLOW_WINDOW = 3
 
 export class PacedUploads {
@@ -20,10 +23,10 @@ export class PacedUploads {
   _isSending = false
   private _probedAt = -Infinity
   private _inFlight = 0
-  /** Exists while frames queue up, so that replies come at the rate of the link. */
+  /** Measures the rate of replies. It exists while frames queue up, so that replies come at the rate of the link. */
   private _meter: TransferMeter | undefined
 
-  /** `onFree` is called when `_isSending` turns false. */
+  /** Paces the uploads to `_log` on `_conn`. `_onFree` is called when `_isSending` turns false. */
   constructor(
     private readonly _conn: NodeConnection,
     private readonly _log: string,

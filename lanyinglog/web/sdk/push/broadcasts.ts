@@ -4,15 +4,20 @@ import type { RichOptions } from "./notification.js"
 import type { RequestOptions } from "./http.js"
 
 export type Call = (method: string, path: string, body?: unknown, options?: RequestOptions) => Promise<any>
-/** Names, or each name with its score. One call takes 2 MiB of them, which is about 100,000. */
+/**
+ * The users of an audience: names, or each name with its score. One call takes 2 MiB of them, which is about 100,000.
+ */
 export type Users = string[] | Set<string> | Record<string, number | null> | Map<string, number | null>
-/** With `more`, counting stopped at `members`. */
+/** An audience and its size. With `more`, counting stopped at `members`. */
 export interface Audience {
   audience: string
   members: number
   more: boolean
 }
-/** It has a title or a template. That of a silent broadcast has neither, as in `{ data }`. */
+/**
+ * One version of a broadcast's content, which has a title or a template. That of a silent broadcast has neither, as in
+ * `{ data }`.
+ */
 export type Variant =
   | string
   | ({ title?: string; body?: string; url?: string; data?: object } & Pick<
@@ -25,7 +30,7 @@ export interface BroadcastOptions extends RichOptions {
   data?: object
   category?: string
   collapse?: string
-  /** Seconds. */
+  /** Seconds after which no device is woken any more. */
   ttl?: number
   /** Wakes each user in the hour in which they usually visit. */
   bestTime?: boolean
@@ -38,7 +43,10 @@ export interface BroadcastOptions extends RichOptions {
   /** A repeated call with this name returns the same id, and sends nothing. */
   once?: string
 }
-/** 0.1 is 10 % more opens than in the hold-out group. `low` and `high` bound the 95 % interval. */
+/**
+ * How much more often users opened broadcasts than those in the hold-out group: 0.1 is 10 % more. `low` and `high`
+ * bound the 95 % interval.
+ */
 export interface Lift {
   verdict: "better" | "worse" | "not known yet"
   estimate: number | null
@@ -50,7 +58,7 @@ export interface Lift {
   held_out_opened: number
 }
 type Counts = "selected" | "released" | "sent" | "failed" | "skipped" | "expired" | "delivered" | "opened"
-/** As the HTTP API has it; docs/broadcasts.md explains the fields. */
+/** A broadcast and its progress, as the HTTP API has them. docs/broadcasts.md explains the fields. */
 export interface Broadcast extends Record<Counts, number> {
   id: string
   audience: string
@@ -73,29 +81,32 @@ export interface Broadcast extends Record<Counts, number> {
 export interface Audiences {
   /** Adds users, or sets their scores. With `replace`, removes all other members. Resolves to their number. */
   add(audience: string, users: Users, options?: { replace?: boolean }): Promise<number>
-  /** Resolves to how many of `users` were members. */
+  /** Removes `users`, and resolves to how many of them were members. */
   remove(audience: string, users: string[]): Promise<number>
   delete(audience: string): Promise<number>
-  /** `"*"` counts all users. */
+  /** Counts the members of an audience. `"*"` counts all users. */
   info(audience: string): Promise<Audience>
   list(): Promise<Audience[]>
 }
 export interface Broadcasts {
   /** Sends a title, or the best of several variants, to an audience. Resolves to the broadcast's id. */
   send(audience: string, variants: Variant | Variant[], options?: BroadcastOptions): Promise<string>
-  /** The same, to all users who have a device, a preference or an inbox. */
+  /** Sends a broadcast as `send` does, to all users who have a device, a preference or an inbox. */
   sendAll(variants: Variant | Variant[], options?: BroadcastOptions): Promise<string>
   info(id: string): Promise<Broadcast>
-  /** The last 100, newest first. */
+  /** Lists the last 100 broadcasts, newest first. */
   list(): Promise<Broadcast[]>
-  /** Over all broadcasts, summed by user. */
+  /** Resolves to the lift over all broadcasts, summed by user. */
   lift(): Promise<Lift>
   pause(id: string): Promise<Broadcast>
   resume(id: string): Promise<Broadcast>
   cancel(id: string): Promise<Broadcast>
 }
 
-/** The path of one of a `kind` of things. A missing name would become the name "undefined". */
+/**
+ * Returns the URL path of the `name` of a `kind` of things. Throws if the name is missing, which would otherwise become
+ * "undefined".
+ */
 export function pathOf(kind: string, name: string): string {
   if (name == null) throw badRequest(`${kind} need a name, not ${name}`)
   return kind + "/" + encodeURIComponent(name)

@@ -5,10 +5,10 @@ import { importAgain, now } from "../platform/platform.js"
 import type { Signal } from "../platform/types.js"
 import type * as Bundle from "./bundle.js"
 
-/** Concurrent calls share a download. */
+/** The download that is under way or done, which concurrent calls share. */
 let download: Promise<typeof Bundle> | undefined
 
-/** Throws the browser's last error after `timeout`, or when `signal` is aborted. */
+/** Loads the push code, with retries. Throws the browser's last error after `timeout`, or when `signal` is aborted. */
 export async function loadPushCode(timeout: number, signal: Signal): Promise<typeof Bundle> {
   const deadline = now() + timeout
   for (const backoff = new Backoff(BACKOFF_S.web); ; await backoff.wait(signal, deadline - now())) {

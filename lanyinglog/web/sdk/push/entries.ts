@@ -6,13 +6,22 @@ import type { Http, Leave } from "./http.js"
 import { Tabs } from "./tabs.js"
 import { follow } from "../platform/signals.js"
 
-/** A node sends something every 25 s, unless it announces less, as it does while the stream is active. */
+/**
+ * The seconds between a node's keepalives, and those after which a stream counts as silent. A node may announce a
+ * shorter interval, as it does while the stream is active.
+ */
 const [IDLE_KEEPALIVE_S, IDLE_SILENCE_S] = [25, 60]
-/** Earlier nodes ignore this, whereas their CORS would refuse the header `Prefer`. */
+/**
+ * The `Accept` header, which also asks for quick keepalives. Earlier nodes ignore that, whereas their CORS would refuse
+ * the header `Prefer`.
+ */
 const ACCEPT = "text/event-stream; prefer=quick-keepalives"
 /** How long after a resumed list it reads the whole inbox again. An older entry may have come in during the break. */
 const RECHECK_S = 60
-/** A tab without a stream fetches the list again: soon after a change, since its node may lag, and then rarely. */
+/**
+ * The seconds after which a tab without a stream fetches the list again: soon after a change, since its node may lag,
+ * and then rarely.
+ */
 const [CHANGED_POLL_S, IDLE_POLL_S] = [2, 30]
 
 /**

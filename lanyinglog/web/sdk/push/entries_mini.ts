@@ -6,7 +6,7 @@ import { type Http, LIST_S_MAX } from "./http.js"
 import { follow } from "../platform/signals.js"
 
 const WAIT_S = 25
-/** After an entry the polls are short, so that they show a silent node. */
+/** How long a poll waits after an entry. Such polls are short, so that they show a silent node. */
 const ACTIVE_WAIT_S = 1.5
 const POLL_S_MAX = WAIT_S + 12
 
@@ -35,7 +35,10 @@ export async function* readEntries(
   }
 }
 
-/** Returns nothing if the inbox is closed, or the app resumes: a request from before may never be answered. */
+/**
+ * Waits for the unread ids to differ from the tag `known`, and fetches the entries that are not `seen`. Returns nothing
+ * if the inbox is closed, or the app resumes: a request from before may never be answered.
+ */
 async function poll(
   http: Http,
   closed: Signal,

@@ -21,12 +21,18 @@ export interface RequestOptions {
 
 /** How long one node may take to begin its response. It gives up on a leader after 10 s. */
 const ATTEMPT_S = 12
-/** A full inbox takes a while on a slow link. */
+/** How long one attempt to list an inbox may take. A full one takes a while on a slow link. */
 export const LIST_S_MAX = 60
-/** A node answers a user's own requests at once, so these leave a silent one as soon as the link allows. */
+/**
+ * Matches the paths of a user's own requests. A node answers those at once, so they leave a silent one as soon as the
+ * link allows.
+ */
 const QUICK = /^(devices(\?|$)|inbox|key|preferences|receipts|visits)/
 const BACKOFF_S = { first: 0.1, max: 30 }
-/** A request without a timeout, such as that of an inbox, never fails. So it logs why this attempt did. */
+/**
+ * The attempt whose failure is logged if a request has no timeout, such as that of an inbox. Such a request never
+ * fails.
+ */
 const WARNED_ATTEMPT = 3
 const RETRIED = [408, 429, 502, 503, 504]
 
@@ -37,15 +43,18 @@ async function errorOf(response: HttpResponse): Promise<LanyingError> {
     : new LanyingError("unavailable", `${response.url} answered ${response.status}`, "unknown")
 }
 
-/** JSON would make `{}` of a Map, a Set or an iterator, and so of a list of users an empty one. */
+/**
+ * A replacer for JSON that turns a Map into an object, and a Set or an iterator into an array. JSON would make `{}` of
+ * each, and so of a list of users an empty one.
+ */
 function withCollections(_key: string, value: any): unknown {
   if (value instanceof Map) return Object.fromEntries(value)
   return value instanceof Set || (value?.next && value[Symbol.iterator]) ? [...value] : value
 }
 
 /**
- * The affinity that nginx sends to the next node. A random one could meet a silent node again and again. nginx takes
- * bits 16 to 30 of the CRC-32 modulo its number of nodes, and each number up to 7 divides 420.
+ * Returns the next affinity that nginx sends to the following node. A random one could meet a silent node again and
+ * again. nginx takes bits 16 to 30 of the CRC-32 modulo its number of nodes, and each number up to 7 divides 420.
  */
 function nextAffinity(affinity: number): number {
   const slot = () => {
@@ -64,7 +73,10 @@ function nextAffinity(affinity: number): number {
 export type Leave = (why: string, silentS: number) => void
 
 export class Http {
-  /** A proxy that hashes it keeps the client at one node, until that fails. It goes into `Accept`, which CORS allows. */
+  /**
+   * A number by whose hash a proxy keeps the client at one node, until that fails. It goes into `Accept`, which CORS
+   * allows.
+   */
   private _affinity = Math.floor(Math.random() * 1e9)
   /** The token of the latest request that had one. */
   lastToken = ""
@@ -107,7 +119,9 @@ export class Http {
     return result
   }
 
-  /** Like `call`, and returns what `read` makes of a successful response. Retries until the timeout. */
+  /**
+   * Sends a request as `call` does, and returns what `read` makes of a successful response. Retries until the timeout.
+   */
   async request<Result>(
     method: string,
     path: string,

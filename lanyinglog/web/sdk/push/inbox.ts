@@ -5,7 +5,10 @@ import { readEntries } from "./entries.js"
 import { type Http, LIST_S_MAX } from "./http.js"
 import { follow } from "../platform/signals.js"
 
-/** More than an inbox holds, so that nothing which a node sends again after a reconnect is yielded twice. */
+/**
+ * How many ids of yielded entries are remembered. It is more than an inbox holds, so that nothing which a node sends
+ * again after a reconnect is yielded twice.
+ */
 const SEEN_MAX = 1000
 
 export interface InboxOptions {
@@ -25,7 +28,7 @@ export interface InboxEntry {
   url?: string
   data?: Record<string, unknown>
   category?: string
-  /** It replaces an earlier entry with the same key. */
+  /** A key by which it replaces an earlier entry that has the same. */
   collapse?: string
   image?: string
   actions?: Action[]
@@ -64,7 +67,10 @@ export async function listInbox(http: Http, { timeout }: NotificationsOptions): 
   return notifications.map((fields: object) => entryOf(fields, report)).reverse()
 }
 
-/** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
+/**
+ * Yields the unread entries, and then each new one. It reconnects for ever, until it or the client is closed, or an
+ * error that a retry can't fix.
+ */
 export async function* followInbox(
   http: Http,
   options: InboxOptions,

@@ -6,13 +6,13 @@ import { PRINTABLE, WORD } from "../platform/platform.js"
 import type { Ack } from "../producer/publisher.js"
 import { checkOptions } from "../rows.js"
 
-/** A button. */
+/** A button of a notification. */
 export interface Action {
   id: string
   title: string
   url?: string
 }
-/** See docs/rich-notifications.md. */
+/** The options for templates, images, buttons and the like (docs/rich-notifications.md). */
 export interface RichOptions {
   /** Instead of title and body: the name of a template, and the values of its placeholders. */
   template?: string
@@ -38,7 +38,7 @@ export interface NotifyOptions extends RichOptions {
   data?: Record<string, unknown>
   /** Selects the rules for consent, quiet hours and caps. */
   category?: string
-  /** A newer notification with the same key replaces this one. */
+  /** A key by which a newer notification that has the same replaces this one. */
   collapse?: string
   /** Seconds after which no device is woken any more. The default is a day. */
   ttl?: number

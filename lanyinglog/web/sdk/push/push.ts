@@ -23,13 +23,13 @@ export interface Preferences {
   consent: Record<string, boolean | null>
   /** An IANA time zone. `enable` sets that of the browser. */
   zone: string | null
-  /** That of templates, in place of each device's own. It is absent until it is set, and null removes it. */
+  /** The language of templates, in place of each device's own. It is absent until it is set, and null removes it. */
   language?: string | null
 }
 export interface Device {
   id: string
   provider: string
-  /** Seconds since the epoch. */
+  /** When it was registered, and when it was last seen, in seconds since the epoch. */
   registered: number
   seen: number
   /** Why nothing is sent to it until it registers again. */
@@ -47,7 +47,7 @@ export interface ImportedDevice {
 }
 
 export interface DeviceOptions {
-  /** That of `register`. It is sent in place of the client's token. */
+  /** The device's secret, which `register` has returned. It is sent in place of the client's token. */
   secret?: string
   timeout?: number
 }
@@ -58,7 +58,10 @@ export class Push {
   /** @internal */
   constructor(private readonly _context: PushContext) {}
 
-  /** Only an inbox waits for the download. A call would take its token afterwards, and might act for the next user. */
+  /**
+   * Loads the push code, and returns it with its HTTP client. Only an inbox passes a `timeout` to retry the download. A
+   * call would take its token afterwards, and might act for the next user.
+   */
   private async _load(timeout = 0, signal = this._context.signal): Promise<[typeof Bundle, Bundle.Http]> {
     const bundle = await loadPushCode(timeout, signal)
     return [bundle, (this._http ??= new bundle.Http(this._context))]

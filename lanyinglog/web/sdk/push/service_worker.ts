@@ -19,10 +19,13 @@ import {
 declare const self: any
 
 const PENDING_MAX = 100
-/** Browsers stop a worker that takes much longer than 30 s for an event. */
+/** How long one request may take. Browsers stop a worker that takes much longer than 30 s for an event. */
 const ATTEMPT_MS = 8000
 const RENEWAL_PAUSES_MS = [0, 3000, 12_000]
-/** What `overrides` may set. Not `navigate`, with which the browser would open a URL that we have not checked. */
+/**
+ * The options of a notification that `overrides` may set. They omit `navigate`, with which the browser would open a URL
+ * that we have not checked.
+ */
 const OPTIONS = ["icon", "badge", "requireInteraction", "silent", "vibrate", "lang", "dir"]
 
 interface Payload {
@@ -36,7 +39,10 @@ interface Payload {
   actions?: Action[]
   options?: Record<string, unknown>
 }
-/** Kept with a shown notification, because another user may have signed in by the time of the click. */
+/**
+ * What is kept with a shown notification. It has the registration, because another user may have signed in by the time
+ * of the click.
+ */
 interface Shown {
   id: string
   url?: string
@@ -44,7 +50,10 @@ interface Shown {
   registration?: Registration
 }
 
-/** Null if it is meant for another listener, in an application's own worker. */
+/**
+ * Returns the notification in a push event, or null if that is meant for another listener, in an application's own
+ * worker.
+ */
 function payloadOf(event: any): Payload | null {
   try {
     const payload = event.data.json()
@@ -96,7 +105,10 @@ async function report({ id, registration }: Shown, status: PendingReceipt["statu
   }
 }
 
-/** The response of a node that has taken the request, or has rejected it for good. */
+/**
+ * Sends a request to one node after another, and returns the response of the first that takes it or rejects it for
+ * good. Returns null if none does.
+ */
 async function send({ secret, origins }: Registration | PendingReceipt, method: string, path: string, body: object) {
   for (const origin of origins) {
     const response = await fetch(`${origin}/v1/push/${path}`, {
@@ -110,7 +122,10 @@ async function send({ secret, origins }: Registration | PendingReceipt, method: 
   return null
 }
 
-/** Subscribes again, from what `enable` has stored: the event may name neither subscription. False asks for a retry. */
+/**
+ * Subscribes again and registers that, from what `enable` has stored: the event may name neither subscription. Returns
+ * false to ask for a retry.
+ */
 async function renew(): Promise<boolean> {
   const old = await registrationAt(self.registration.scope)
   if (!old?.renewal || old.scope !== self.registration.scope) return true

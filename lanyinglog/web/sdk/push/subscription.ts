@@ -19,7 +19,10 @@ export interface EnableOptions extends DisableOptions {
   serviceWorker?: string | Registration
 }
 
-/** Returns the device's id. The caller has asked for permission. */
+/**
+ * Installs the service worker, subscribes to Web Push, and registers this browser. Returns the device's id. The caller
+ * has asked for permission.
+ */
 export async function enable(http: Http, options: EnableOptions) {
   const { provider = "webpush", serviceWorker = "/lanyinglog-sw.js", timeout } = options
   const query = provider === "webpush" ? "" : `?${new URLSearchParams({ provider })}` // earlier nodes refuse it
@@ -60,7 +63,10 @@ export async function disable(http: Http, { provider, timeout }: DisableOptions)
   await exchange(key, () => undefined)
 }
 
-/** Ends the subscription first, which stops notifications even if no node answers or the token has expired. */
+/**
+ * Ends the subscription, closes the shown notifications, and removes the device. That order stops notifications even if
+ * no node answers or the token has expired.
+ */
 async function unsubscribe(http: Http, worker: Registration | undefined, device: string, timeout?: number) {
   await (await worker?.pushManager.getSubscription())?.unsubscribe()
   for (const shown of (await worker?.getNotifications()) ?? []) if (shown.data?.lanyinglog) shown.close()

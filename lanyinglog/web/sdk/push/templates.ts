@@ -7,7 +7,7 @@ export interface Translation {
   body?: string
   actions?: Record<string, string>
 }
-/** As the HTTP API has it. */
+/** A template with its texts in each language, as the HTTP API has it. */
 export interface Template {
   name: string
   default: string
@@ -22,12 +22,12 @@ export interface Templates {
     languages: Record<string, Translation>,
     options?: { default?: string; vendorIds?: Record<string, string> },
   ): Promise<Template>
-  /** Rejects with the code `unknown_template` if there is none. */
+  /** Resolves to the template `name`. Rejects with the code `unknown_template` if there is none. */
   get(name: string): Promise<Template>
   list(): Promise<Template[]>
-  /** Resolves to whether it existed. */
+  /** Removes a template, and resolves to whether it existed. */
   remove(name: string): Promise<boolean>
-  /** What a user with `language` would get. */
+  /** Renders a template as a user with `language` would get it. */
   preview(
     name: string,
     options?: { args?: Record<string, string | number>; language?: string },

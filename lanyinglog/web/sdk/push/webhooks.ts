@@ -2,7 +2,7 @@
 import type { Push } from "./push.js"
 import type { RequestOptions } from "./http.js"
 
-/** For each number, 0 restores the default. */
+/** The settings of a webhook that can be changed. For each number, 0 restores the default. */
 export interface WebhookSettings {
   /** The most requests under way, for all pushers together. */
   concurrency?: number
@@ -106,7 +106,10 @@ export class Webhooks {
   async resume(name: string): Promise<void> {
     await this._request("POST", name, "/resume")
   }
-  /** Resolves to a new secret. For `overlap` seconds, requests are signed with the old one too. */
+  /**
+   * Replaces the webhook's secret, and resolves to the new one. For `overlap` seconds, requests are signed with the old
+   * one too.
+   */
   async rotate(name: string, { overlap = 86_400 } = {}): Promise<string> {
     return (await this._request("POST", name, `/rotate?overlap=${overlap}`)).secret
   }

@@ -9,7 +9,10 @@ export interface LanyingProviderProps extends SessionOptions {
 
 export const SessionContext = createContext<Session | null>(null)
 
-/** A change of `user` or `servers` mounts the children anew, so that not even their own state reaches the next user. */
+/**
+ * Gives its children the session of one user. A change of `user` or `servers` mounts them anew, so that not even their
+ * own state reaches the next user.
+ */
 export function LanyingProvider(props: LanyingProviderProps): ReactElement {
   return createElement(SessionProvider, { ...props, key: JSON.stringify([props.user, String(props.servers)]) })
 }

@@ -13,12 +13,12 @@ export interface ConnectionSnapshot {
   readonly state: StateName
   /** The last failure of the token function, or of an attempt to connect. A lost connection changes only `state`. */
   readonly error: StoreError | null
-  /** For all other calls. It is null at first, and on a server. */
+  /** The session's client, for all other calls. It is null at first, and on a server. */
   readonly client: Client | null
 }
 
 export class ConnectionStore extends LazyStore<ConnectionSnapshot> {
-  /** Only for listeners, because the client closes after the last one. */
+  /** Resolves to the client. Only listeners may use it, because the client closes after the last one. */
   connecting!: Promise<Client>
   private _client: Client | null = null
   private _connectError: StoreError | null = null
@@ -63,7 +63,10 @@ export class ConnectionStore extends LazyStore<ConnectionSnapshot> {
     this._notifySoon()
   }
 
-  /** To the client, an error here is an outage: it keeps its calls, and asks again later. */
+  /**
+   * Calls the token function, and throws unless it returns a token of this user. To the client, such an error is an
+   * outage: it keeps its calls, and asks again later.
+   */
   private async _fetchToken(): Promise<string> {
     let token
     try {

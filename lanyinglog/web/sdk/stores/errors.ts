@@ -13,7 +13,7 @@ export function storeError(code: string, message: string, outcome: StoreError["o
   return Object.assign(new Error(message), { code, outcome })
 }
 
-/** `wx` throws `{ errMsg }`. */
+/** Turns whatever was thrown into an error with a message. `wx` throws `{ errMsg }`. */
 export function asError(thrown: any): StoreError {
   if (thrown?.message) return thrown
   return new Error(String(thrown?.errMsg ?? thrown))

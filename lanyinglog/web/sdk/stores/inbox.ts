@@ -9,17 +9,17 @@ import { type FeedSnapshot, FeedStore } from "./feed.js"
 import { keepTrying } from "./retries.js"
 import type { Scope } from "./scope.js"
 
-/** Beyond this many, a new entry may push the oldest out of the inbox. */
+/** How many entries an inbox holds for certain. Beyond that, a new entry may push the oldest out. */
 const INBOX_ENTRIES = 100
-/** More than an inbox holds. */
+/** The most entries that the store keeps, which is more than an inbox holds. */
 const ENTRIES_MAX = 1_000
-/** Entries that leave together share one fetch of the list. */
+/** The pause between two fetches of the list, so that entries that leave together share one. */
 const LIST_PAUSE_S = 0.25
-/** After this time without a node, the snapshot has an error. The state of the client does not cover HTTP. */
+/** After how long without a node the snapshot has an error. The state of the client does not cover HTTP. */
 const OUTAGE_S = 30
 
 export interface InboxSnapshot extends FeedSnapshot {
-  /** The newest first. */
+  /** The notifications, newest first. */
   readonly notifications: readonly ListedEntry[]
   readonly unread: number
   readonly isLoaded: boolean

@@ -9,7 +9,7 @@ export const NAME_HEADER = "line-name"
 export type LineStatus = "pending" | "sent" | "failed" | "unknown"
 
 export interface Line {
-  /** Unique in its room, and the same in every status. */
+  /** Identifies the line. It is unique in its room, and the same in every status. */
   readonly key: string
   readonly author: string
   readonly text: string
@@ -20,7 +20,10 @@ export interface Line {
   readonly error: StoreError | null
 }
 
-/** A key has the author's topic, so a member who copies the name of another's line can't stand in for it. */
+/**
+ * Returns the key of the line `name`. It includes the author's topic, so a member who copies the name of another's line
+ * can't stand in for it.
+ */
 export function keyOf(topic: string, name: string): string {
   return `${topic} ${name}`
 }
@@ -30,7 +33,10 @@ export function lineOfMessage(message: Message, key: string): Line {
   return { key, author: authorOfTopic(topic), text, time, status: "sent", error: null }
 }
 
-/** Names need only differ among one user's lines. Mini programs have no other randomness before they connect. */
+/**
+ * Returns a new name for a line or a tab, from the time and `Math.random`. Names need only differ among one user's
+ * lines, and mini programs have no other randomness before they connect.
+ */
 export function newName(): string {
   const randomPart = () => Math.random().toString(36).slice(2)
   return Date.now().toString(36) + randomPart() + randomPart()

@@ -13,13 +13,16 @@ import type { Scope } from "./scope.js"
 import { escapeUser } from "./users.js"
 
 const TABLE = "last-read"
-/** A busy room would otherwise cost a write for each line and reader. */
+/** The pause between two writes of a mark. A busy room would otherwise cost a write for each line and reader. */
 const SAVE_PAUSE_S = 2
-/** Without it, the watch of room 7 would first load the marks of the rooms 70 to 79, and so on. */
+/**
+ * The option that makes a watch load only the row of its prefix. Without it, the watch of room 7 would first load the
+ * marks of the rooms 70 to 79, and so on.
+ */
 const EXACT_KEY = Symbol.for("exactKey")
 
 interface MarkSnapshot {
-  /** Undefined until the mark is loaded, refused or advanced. */
+  /** The timestamp of the last line that was read. Undefined until the mark is loaded, refused or advanced. */
   readonly mark: bigint | undefined
   readonly error: StoreError | null
 }
@@ -31,7 +34,9 @@ function laterOf(row: Row | null | undefined, mark: bigint): bigint {
 
 /** Holds a room's mark only while the room is shown, or the mark is being saved. */
 export class ReadMarks {
-  /** `scope` is that of the client, so that a mark is saved also after its room is closed. */
+  /**
+   * The client that saves marks. `scope` is that of the client, so that a mark is saved also after its room is closed.
+   */
   saving: { client: Client; scope: Scope } | undefined
   private readonly _held = new Map<string, ReadMark>()
 
@@ -40,7 +45,7 @@ export class ReadMarks {
     private readonly _user: string,
   ) {}
 
-  /** The caller must subscribe to it at once. */
+  /** Returns the store with the mark of `room`. The caller must subscribe to it at once. */
   of(room: string): ReadMark {
     if (!this._held.has(room)) {
       const mark = new ReadMark(this, `${escapeUser(this._user)}.${room}`)
@@ -55,7 +60,7 @@ export class ReadMarks {
 
 export class ReadMark extends FeedStore<MarkSnapshot> {
   isSaving = false
-  /** Undefined until it is loaded, and null if there is none. */
+  /** The mark's row. It is undefined until it is loaded, and null if there is none. */
   private _row: Row | null | undefined
   /** The mark of this page, which counts before it is saved. */
   private _local: bigint | undefined

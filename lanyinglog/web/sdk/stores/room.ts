@@ -17,7 +17,7 @@ import { Timeline } from "./timeline.js"
 const PAGE_LINES = 50
 
 export interface RoomSnapshot extends FeedSnapshot {
-  /** The oldest first. Lines that are not sent come last. */
+  /** The room's lines, oldest first. Those that are not sent come last. */
   readonly lines: readonly Line[]
   /** Whether the newest lines have arrived. `send` works before that. */
   readonly isLoaded: boolean
@@ -42,14 +42,17 @@ interface Reading {
 
 export class RoomStore extends FeedStore<RoomSnapshot> {
   private readonly _queue: SendQueue
-  /** Exists once the store has started. */
+  /** How far the user has read this room. It exists once the store has started. */
   private _readMark!: ReadMark
   /** Whether `markRead` waits for the lines. */
   private _isMarkDue = false
   private _timeline = new Timeline()
   private _acknowledged: { line: Line; timestamp: bigint }[] = []
   private _reading: Reading | undefined
-  /** It stays after the room has loaded again, because lines that the user saw or awaited may be gone. */
+  /**
+   * The error that reported a gap in the log. It stays after the room has loaded again, because lines that the user saw
+   * or awaited may be gone.
+   */
   private _gap: StoreError | null = null
 
   constructor(
@@ -111,7 +114,10 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
     }
   }
 
-  /** Unread lines are counted here, because a count at a node would cost a request for each new line. */
+  /**
+   * Loads older lines if they could be unread. The store counts those itself, because a count at a node would cost a
+   * request for each new line.
+   */
   private _loadUnread(): void {
     const { mark } = this._readMark.getSnapshot()
     if (mark !== undefined && this._timeline.lacksUnread(this._queue.user, mark)) this._loadOlder()
@@ -162,7 +168,7 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
     else if (this._advanceMark(lines)) this._notify()
   }
 
-  /** Returns whether any of `lines` was unread. */
+  /** Moves the read mark to the newest of `lines` that another user wrote. Returns whether any was unread. */
   private _advanceMark(lines: readonly Line[]): boolean {
     const ofOthers = lines.filter((line) => line.author !== this._queue.user)
     const newest = ofOthers.pop()
@@ -179,7 +185,10 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
     this._isMarkDue = false
   }
 
-  /** A line may come back before its acknowledgement, or before this tab finds it in the storage. */
+  /**
+   * Drops the unsent and acknowledged lines that have come back from the log, and makes the next snapshot. A line may
+   * come back before its acknowledgement, or before this tab finds it in the storage.
+   */
   protected _notify(): void {
     for (const { key } of this._queue.lines) {
       const timestamp = this._timeline.timestampOf(key)

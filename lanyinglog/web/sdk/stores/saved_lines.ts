@@ -26,7 +26,9 @@ export interface LineStorage {
 export interface TypedLine {
   readonly name: string
   readonly text: string
-  /** Above that of each line that was waiting when this one was typed. A clock could step back. */
+  /**
+   * Its place in the queue, above that of each line that was waiting when this one was typed. A clock could step back.
+   */
   readonly order: number
   readonly typedAtMs: number
 }
@@ -61,7 +63,7 @@ export class SavedLines {
     this._prefix = `${prefixOfUser(user)}${room} `
   }
 
-  /** The lines by name. It skips what is no line. */
+  /** Reads the lines from the storage, by name. It skips what is no line. */
   load(): Map<string, SavedLine> {
     const lines = new Map<string, SavedLine>()
     for (const key of this._keys()) {
@@ -101,14 +103,16 @@ export class SavedLines {
     this._write(`${name} stopped`, { code, message, outcome })
   }
 
-  /** The line goes first, because without its other keys it would look new. */
+  /**
+   * Removes all keys of the line `name`. The line itself goes first, because without its other keys it would look new.
+   */
   remove(name: string): void {
     for (const key of this._keys()) {
       if (key.split(" ")[0] === name) this._storage.removeItem(this._prefix + key)
     }
   }
 
-  /** Without the prefix. They are sorted, so that a line precedes its other keys. */
+  /** Returns this room's keys without the prefix. They are sorted, so that a line precedes its other keys. */
   private _keys(): string[] {
     const keys = keysOf(this._storage).filter((key) => key.startsWith(this._prefix))
     return keys.map((key) => key.slice(this._prefix.length)).sort()

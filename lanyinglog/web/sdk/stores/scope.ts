@@ -17,7 +17,7 @@ export class Scope {
     return child
   }
 
-  /** Returns early if the scope ends. */
+  /** Waits for `seconds`, or until the scope ends. */
   sleep(seconds: number): Promise<void> {
     const sleeping = this.child()
     const timer = setTimeout(() => sleeping.end(), 1000 * seconds)

@@ -15,7 +15,10 @@ export const UNSENT_LINES_MAX = 100
 export interface QueuedLine extends SavedLine {
   /** This tab's earliest attempt that may have stored it, or `Infinity`. */
   ownAttemptAtMs: number
-  /** `removed` means that someone else has taken it out of the storage: it may be sent, or discarded. */
+  /**
+   * Where the line is kept. `removed` means that someone else has taken it out of the storage: it may be sent, or
+   * discarded.
+   */
   place: "memory" | "storage" | "removed"
   readonly isTypedHere: boolean
   lastError: StoreError | null
@@ -23,7 +26,7 @@ export interface QueuedLine extends SavedLine {
 
 export interface QueueListener {
   onChange(): void
-  /** `line` has left the queue, because the log has it at `timestamp`. */
+  /** Called when `line` has left the queue, because the log has it at `timestamp`. */
   onSent(line: Line, timestamp: bigint): void
 }
 
@@ -70,7 +73,7 @@ export class SendQueue {
     return this._inOrder().find((line) => !line.stoppedBy)
   }
 
-  /** Returns false if the queue is full. */
+  /** Queues a new line, and saves it. Returns false if the queue is full. */
   add(text: string): boolean {
     this.sync()
     if (this._lines.size >= UNSENT_LINES_MAX) return false
@@ -123,7 +126,10 @@ export class SendQueue {
     }
   }
 
-  /** Returns a function that withdraws this attempt, and leaves earlier ones. */
+  /**
+   * Records that an attempt to send `line` begins. Returns a function that withdraws this attempt, and leaves earlier
+   * ones.
+   */
   beginAttempt(line: QueuedLine): () => void {
     if (line.ownAttemptAtMs < Infinity) return () => {}
     line.ownAttemptAtMs = Date.now()
@@ -139,7 +145,7 @@ export class SendQueue {
     this._announce()
   }
 
-  /** No tab sends `line` again. */
+  /** Stops `line` with `error`, so that no tab sends it again. */
   stop(line: QueuedLine, error: StoreError): void {
     this.sync()
     if (!this._lines.has(line.name)) return
@@ -147,7 +153,7 @@ export class SendQueue {
     this._record(line, (saved) => saved.stop(line.name, error))
   }
 
-  /** The log has the line with this `key`, whatever its status was. */
+  /** Removes the line with this `key`, whatever its status was, and reports it as sent, because the log has it. */
   confirm(key: string, timestamp: bigint): void {
     const line = this._find(key)
     if (!line) return
@@ -156,7 +162,7 @@ export class SendQueue {
     for (const listener of this.listeners) listener.onSent(sent, timestamp)
   }
 
-  /** It leaves a pending line, which some tab may be sending. */
+  /** Removes the failed or unknown line with this `key`. It leaves a pending line, which some tab may be sending. */
   discard(key: string): void {
     const line = this._find(key)
     if (line?.stoppedBy) this._remove(line)
@@ -183,7 +189,9 @@ export class SendQueue {
     if (!this._tryStorage((saved) => saved.remove(line.name))) this._leftovers.add(line.name)
   }
 
-  /** Returns whether there is a storage, and `use` has succeeded. */
+  /**
+   * Calls `use` with the storage, and records its error. Returns whether there is a storage, and `use` has succeeded.
+   */
   private _tryStorage(use: (saved: SavedLines) => void): boolean {
     if (!this._saved) return false
     try {

@@ -20,7 +20,10 @@ const SEARCHED_LINES = 100
 /** How long another tab has for its line, before this one opens a connection for it. */
 const OTHER_TAB_S = 1
 
-/** A clock that has stepped far back says as little about the age as one that has stepped forward. */
+/**
+ * Whether the log may have forgotten a name that was sent at `atMs`. A clock that has stepped far back says as little
+ * about the age as one that has stepped forward.
+ */
 const isTooOld = (atMs: number) => Math.abs(Date.now() - atMs) > NAME_LIFE_MS
 
 export class Sender {
@@ -86,7 +89,10 @@ export class Sender {
     else await this._publish(line)
   }
 
-  /** It is never resent, because the user may have seen it fail in another tab, and typed it again. */
+  /**
+   * Seeks a line that was removed from the storage in the history, and gives it up if it is not there. It is never
+   * resent, because the user may have seen it fail in another tab, and typed it again.
+   */
   private async _resolveRemoved(line: QueuedLine): Promise<void> {
     await this._confirmFromHistory(line)
     if (!this._isNext(line)) return

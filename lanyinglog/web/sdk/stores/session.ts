@@ -14,7 +14,7 @@ import { type TableSnapshot, TableStore } from "./table.js"
 import { roomOfFilter } from "./users.js"
 
 export interface SessionOptions {
-  /** As for `connect`. */
+  /** The addresses of the cluster, as for `connect`. */
   servers?: string | string[]
   /** The `sub` of the tokens. The page names it, so that lines can be queued while no token can be fetched. */
   user: string
@@ -25,10 +25,13 @@ export interface SessionOptions {
   platform?: ConnectOptions["platform"]
 }
 
-/** With `null` for its filter or name, a store stays empty, and neither connects nor loads. */
+/**
+ * Makes the stores of one user. With `null` for its filter or name, a store stays empty, and neither connects nor
+ * loads.
+ */
 export interface Session {
   connection(): Store<ConnectionSnapshot>
-  /** `filter` is like `room.7b.chat.*`, and its `*` stands for the author. */
+  /** Returns the store of a room's lines. `filter` is like `room.7b.chat.*`, and its `*` stands for the author. */
   room(filter: string | null): Store<RoomSnapshot>
   presence(filter: string | null): Store<PresenceSnapshot>
   table(name: string | null, prefix?: string): Store<TableSnapshot>
@@ -53,7 +56,10 @@ const NO_ROOM = constantStore<RoomSnapshot>({
 const NO_PRESENCE = constantStore<PresenceSnapshot>({ ...NO_FEED, users: [], count: 0 })
 const NO_TABLE = constantStore<TableSnapshot>({ ...NO_FEED, rows: [], isLoaded: false })
 
-/** `connect` is that of either build of the client. The client is open while any of the stores has a listener. */
+/**
+ * Creates a user's session, with the `connect` of either build of the client. The client is open while any of the
+ * stores has a listener.
+ */
 export function createSession(connect: Connect, { servers, user, token, storage, platform }: SessionOptions): Session {
   if (!user || typeof user !== "string") throw storeError("bad_request", "user must be the name of the signed-in user")
   if (typeof token !== "function") throw storeError("bad_request", "token must be a function that returns a token")

@@ -2,13 +2,16 @@
 import { Scope } from "./scope.js"
 import { keepUnchanged } from "./snapshots.js"
 
-/** About two frames of a screen. */
+/** How long changes are collected for one snapshot: about two frames of a screen. */
 const COALESCE_MS = 30
 
 export interface Store<Snapshot> {
   /** Calls `listener` after each new snapshot. Returns a function that removes it. */
   subscribe(listener: () => void): () => void
-  /** The same object until something changes. A new one keeps the parts that have not changed. */
+  /**
+   * Returns the present snapshot, which is the same object until something changes. A new one keeps the parts that have
+   * not changed.
+   */
   getSnapshot(): Snapshot
   /** The snapshot before anything is loaded, which a server and the hydrating page agree on. */
   getServerSnapshot(): Snapshot
@@ -21,7 +24,7 @@ export function constantStore<Snapshot>(snapshot: Snapshot): Store<Snapshot> {
 
 export abstract class LazyStore<Snapshot> implements Store<Snapshot> {
   onStop = () => {}
-  /** Exists while the store works. */
+  /** The lifetime of the store's work. It exists only while the store works. */
   protected _scope: Scope | undefined
   private readonly _listeners = new Set<() => void>()
   private _initial: Snapshot | undefined

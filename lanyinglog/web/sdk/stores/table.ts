@@ -8,7 +8,7 @@ import type { Scope } from "./scope.js"
 const ROWS_MAX = 100_000
 
 export interface TableSnapshot extends FeedSnapshot {
-  /** Sorted by key. */
+  /** The current rows, sorted by key. */
   readonly rows: readonly Row[]
   readonly isLoaded: boolean
 }

@@ -4,7 +4,7 @@ import { type Line, NAME_HEADER, keyOf, lineOfMessage } from "./line.js"
 
 /** How many new lines fit before the oldest ones are dropped. */
 const NEW_LINES_MAX = 1_000
-/** The limit with scrollback. */
+/** The most lines that are kept when the user scrolls back. */
 const LINES_MAX = 10_000
 const UNREAD_MAX = 100
 
@@ -15,7 +15,7 @@ interface Entry {
 }
 
 export class Timeline {
-  /** As `before` of `history`, it gets the lines before these. It is null if there are none. */
+  /** The position to pass as `before` to `history`, for the lines before these. It is null if there are none. */
   before: string | number | null = null
   private _entries: Entry[] = []
   private readonly _byKey = new Map<string, Entry>()

@@ -12,7 +12,7 @@ export function userOfToken(token: string): unknown {
   }
 }
 
-/** Mini programs have neither `atob` nor `TextDecoder`. */
+/** Decodes base64url as UTF-8 text. Mini programs have neither `atob` nor `TextDecoder`. */
 function decodeBase64Url(encoded: string): string {
   const digits = [...encoded.replace(/=+$/, "")]
   const bits = digits.map((digit) => BASE64URL.indexOf(digit).toString(2).padStart(6, "0")).join("")
@@ -20,7 +20,10 @@ function decodeBase64Url(encoded: string): string {
   return decodeURIComponent(bytes.map((byte) => "%" + parseInt(byte, 2).toString(16).padStart(2, "0")).join(""))
 }
 
-/** The client's `topicToken`, which the stores can't import without the client's platform. */
+/**
+ * Escapes a user's name as one token of a topic. It copies the client's `topicToken`, which the stores can't import
+ * without the client's platform.
+ */
 export function escapeUser(user: string): string {
   return encodeURIComponent(user).replace(/[^\w%-]/g, (sign) => "%" + sign.charCodeAt(0).toString(16).toUpperCase())
 }
@@ -31,7 +34,10 @@ export function roomOfFilter(filter: string): string {
   throw storeError("bad_request", `a room is a filter like room.7b.chat.*, whose * is the author, not ${filter}`)
 }
 
-/** Only the topic proves who wrote a message. A member can put anything into a payload or a header. */
+/**
+ * Returns the user that the last token of `topic` names. Only the topic proves who wrote a message: a member can put
+ * anything into a payload or a header.
+ */
 export function authorOfTopic(topic: string): string {
   const escaped = topic.slice(topic.lastIndexOf(".") + 1)
   try {

@@ -26,14 +26,17 @@ import { ROWS_MAX, Row, type RowPage, compareKeys } from "../rows.js"
 
 /** The longest delay of a timer. A longer one would fire at once. */
 const TIMER_MS_MAX = 2 ** 31 - 1
-/** On a slow link, a page has at most this many times the rows of the last one, because the next rows may be larger. */
+/**
+ * How many times the rows of the last page the next may have on a slow link. It is limited because the next rows may be
+ * larger.
+ */
 const GROWTH_MAX = 4
 /** The most gets in one request. With more in flight, the node answers one request while the client reads another. */
 const MERGED_MAX = 128
 /** How long a read after a job of a further log waits for the leader of `main`. */
 const LEADER_S_MAX = 1
 
-/** A get if it has `keys`, and otherwise a scan. */
+/** A read of rows: a get if it has `keys`, and otherwise a scan. */
 export interface RowQuery {
   table: string
   keys?: string[]
@@ -56,7 +59,7 @@ export class RowReader {
   /** How many connections have begun to open, and which of them `_conn` is. */
   private _openings = 0
   private _connNumber = 0
-  /** For a scan on a slow link. */
+  /** How many rows the next page of a scan asks for on a slow link. */
   private _rowsMax = 1
   /** For each read in progress, whether its caller still waits. */
   private readonly _calls = new Set<() => boolean>()
@@ -66,7 +69,7 @@ export class RowReader {
 
   constructor(private readonly _servers: Servers) {}
 
-  /** The row of `key`, which is no older than anything the client has seen. */
+  /** Reads the row of `key`, which is no older than anything the client has seen. Concurrent gets share a request. */
   get(table: string, key: string, minSeq: number, timeout: number): Promise<Row | null> {
     const kind = `${table} ${minSeq} ${timeout}`
     let gets = this._gets.get(kind)!
@@ -111,7 +114,10 @@ export class RowReader {
     }
   }
 
-  /** A page that is no older than anything the client has seen, and the eras of the log that it is from. */
+  /**
+   * Reads a page that is no older than anything the client has seen. Returns it with the eras of the log that it is
+   * from.
+   */
   readPage(query: RowQuery, timeout: number, wanted?: () => boolean): Promise<[RowPage, Lineage]> {
     return this.read("tables", timeout, async (conn, seq) => [await this._ask(conn, query, seq), conn.lineage], wanted)
   }
@@ -146,7 +152,10 @@ export class RowReader {
     }
   }
 
-  /** The seq of a further log's job says nothing about `main`. Without a leader, reads go on, because that log does. */
+  /**
+   * Asks the leader of `main` for its newest seq, which later reads then include. The seq of a further log's job says
+   * nothing about `main`. Without a leader, reads go on, because that log does.
+   */
   private async _learnNewest(readTimeout: number): Promise<void> {
     const { seen } = this._servers
     seen._hasForeignJob = false

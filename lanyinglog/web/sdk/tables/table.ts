@@ -132,7 +132,10 @@ export class Table {
     }
   }
 
-  /** For the audit trail. It goes unrecorded if the node is too old, or the client may write only some rows. */
+  /**
+   * Tells the leader of a drop, for the audit trail. It goes unrecorded if the node is too old, or the client may write
+   * only some rows.
+   */
   private async _announceDrop(timeout = this._timeout): Promise<void> {
     try {
       await this._servers.ask(
@@ -194,7 +197,10 @@ export class Table {
     return new Watch(this._servers, this._reader, this.name, checkKey(prefix, 0), timeout, onReset, isExact)
   }
 
-  /** The seq that a read must include, and its timeout. */
+  /**
+   * Checks the options of a read, and returns the seq that it must include and its timeout. For a linearizable read it
+   * asks the leader.
+   */
   private async _begin(options: ReadOptions, ...others: string[]): Promise<[number, number]> {
     checkOptions(options, ["linearizable", "minSeq", "timeout", ...others])
     const { linearizable, minSeq = 0, timeout = this._timeout } = options

@@ -14,7 +14,10 @@ const PAUSE_S_MAX = 1
 const FIRST_PAUSE_S_MAX = 0.1
 const ATTEMPT_S_MIN = 0.001
 const STREAK_MAX = 16
-/** A function that takes longer loses its turn. It may be waiting for another update, which would be a deadlock. */
+/**
+ * How long an update's function may take before it loses its turn. It may be waiting for another update, which would be
+ * a deadlock.
+ */
 const DECIDE_MS_MAX = 1000
 const TIMER_MS_MAX = 2 ** 31 - 1
 
@@ -51,7 +54,7 @@ interface ReadableTable {
 }
 
 export class RowUpdates {
-  /** A row is here only while a call updates it. */
+  /** The queue of each row, which is here only while a call updates it. */
   private readonly _turns = new Map<string, RowTurns>()
 
   constructor(
@@ -66,7 +69,10 @@ export class RowUpdates {
     }
   }
 
-  /** `decide` returns the write, whose first condition must be on the row. */
+  /**
+   * Reads a row, and makes the write that `decide` returns for it. After a conflict it starts again. The write's first
+   * condition must be on the row.
+   */
   async run<T>(
     table: ReadableTable,
     key: string,
@@ -115,7 +121,10 @@ export class RowUpdates {
     }
   }
 
-  /** Resolves when it is the caller's turn, or at the deadline. The caller must call the function to leave. */
+  /**
+   * Waits for the caller's turn at `row`, or until the deadline. Resolves to a function that the caller must call to
+   * leave.
+   */
   private _takeTurn(row: string, turns: RowTurns, deadline: () => number): Promise<() => void> {
     this._turns.set(row, turns)
     return new Promise((resolve) => {

@@ -35,7 +35,7 @@ export class Watch implements AsyncIterableIterator<Row> {
   private _eras: Lineage = []
   private _hasCaughtUp = false
   private _changes: [LogSubscription, Cursor] | null = null
-  /** Received and not yet returned, the next one last. */
+  /** The rows that are received and not yet returned, the next one last. */
   private _rows: Row[] = []
   private _rowsAreChanges = false
   private _isRead = false
@@ -80,7 +80,10 @@ export class Watch implements AsyncIterableIterator<Row> {
     return { done: true, value: undefined }
   }
 
-  /** Takes one step, which may add no rows. */
+  /**
+   * Reads the next page or the next changes into `_rows`, which may stay empty. After a trim or a restore it starts
+   * again.
+   */
   private async _fill(): Promise<void> {
     if (this._isRead) throw badRequest("a watch has one reader at a time")
     this._isRead = true

@@ -5,7 +5,10 @@ export declare class BatchSizes {
     private readonly _lastFailures;
     private readonly _failedBatches;
     private _grownSize;
-    /** Ends the growth if a batch has failed whole. That is decided only now, because a success may come last. */
+    /**
+     * Resets the size that batches have grown to, if a batch has failed whole. That is decided only when the next begins,
+     * because a success may come last.
+     */
     _beginBatch(): void;
     /** The most jobs in a batch with `job`, if the program asks for `limit`. */
     _sizeFor(job: Job, limit: number, splitAfter: number | null): number;

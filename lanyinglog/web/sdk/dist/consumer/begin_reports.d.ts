@@ -33,8 +33,9 @@ export declare class BeginReports {
     /** Records that no job is running, and that none is free to start. */
     _noteIdle(now: number): void;
     /**
-     * Notes that prefetched jobs were released. The leader would count those that are reserved as delivered. After a
-     * join, it counts all as reserved. But failures must be resent before the first `begin` frame replaces that.
+     * Has the next frame replace the reservation, because prefetched jobs were released. The leader would count those
+     * that are reserved as delivered. After a join, it counts all as reserved. But failures must be resent before the
+     * first `begin` frame replaces that.
      */
     _withdraw(): void;
     /** Returns the begun and the reserved seqs to report now, if any. That sets `_isReporting`. */

@@ -42,7 +42,7 @@ export declare class Cursor {
     through: number | null;
     /** Whether `until` came from `"last"` and not from an explicit seq. */
     endsWithLog: boolean;
-    /** It also ends at the first message of this time (ns) or later, which it does not return. */
+    /** A time (ns) at which the subscription ends too. It does not return the first message of that time or later. */
     before: bigint | undefined;
     /** For the topic of a table: only the changes to keys that begin with this. */
     keyPrefix: string | undefined;
@@ -57,7 +57,7 @@ export declare class Cursor {
     get isDone(): boolean;
     get lineage(): Lineage;
     get start(): Start;
-    /** `seq` with the era, which reveals a later restore. */
+    /** Formats `seq` with the log's era, which reveals a later restore. */
     placeOf(seq: number): string;
     /** Handles `trimmed` at the start: restarts from the oldest message, if that is allowed, and returns true. */
     restartAtOldest(): boolean;
@@ -69,7 +69,9 @@ export declare class Cursor {
     joins(lineage: Lineage): boolean;
     subscribed(nextSeq: number): void;
     pushed(push: Push): void;
-    /** If the filter matches everything, each seq must be there, or be announced as purged. */
+    /**
+     * Throws unless each seq of `push` is there, or is announced as purged. It applies if the filter matches everything.
+     */
     private _checkDense;
     /** Returns the next buffered messages, if any. Throws `bad_batch`, and the cursor then stays before that run. */
     take(): Message[];

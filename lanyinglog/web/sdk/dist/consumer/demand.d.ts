@@ -14,7 +14,7 @@ type Want = {
 };
 export declare class Demand {
     private readonly _credit;
-    /** Set it for a program that takes batches. */
+    /** Whether the worker always asks for its whole credit. Set it for a program that takes batches. */
     _prefetchesAll: boolean;
     _isStopping: boolean;
     /** When `update` has to be called again, even if nothing happens. */
@@ -43,10 +43,16 @@ export declare class Demand {
     private _noteAsking;
     /** Returns the frame to send before the next `settle`, if any. A stopping worker gives back its `jobs`. */
     update(jobs: InflightJobs, freeSlots: number, now: number): Want | null;
-    /** The last frame if that will do, because one for each job would slow down a worker with a large window. */
+    /**
+     * Computes the frame that says what the worker wants now. Returns the last frame if that will do, because one for
+     * each job would slow down a worker with a large window.
+     */
     private _want;
     private _prefetchMax;
-    /** Ends the period if it is over. Within a period, the window grows with each start. */
+    /**
+     * Returns how many jobs to prefetch at the recent rate, and ends the period if it is over. Within a period, the
+     * window grows with each start.
+     */
     private _currentWindow;
     private _beginPeriod;
 }

@@ -9,7 +9,10 @@ import { type NodeConnection } from "../network/connection.js";
 import type { Servers } from "../network/discovery.js";
 import { type LanyingError } from "../errors.js";
 import type { Logs } from "../logs.js";
-/** With several logs: the log that has `group`, or `main` if none has. Throws `bad_request` if several have one of this name. */
+/**
+ * Asks all of several logs for `group`, and returns the one that has it, or `main` if none has. Throws `bad_request` if
+ * several have one of this name.
+ */
 export declare function logOfGroup(logs: Logs, group: Value, timeout: number): Promise<string>;
 export declare class GroupSearch {
     private readonly _logs;
@@ -22,7 +25,7 @@ export declare class GroupSearch {
     private _turn;
     constructor(_logs: Logs, _group: string, _filters: string[], _only?: string | undefined);
     private get _candidates();
-    /** Connects to the leader of the next log to ask. As `Servers.open`. */
+    /** Connects to the leader of the next log to ask. Returns null and throws as `Servers.open` does. */
     open(wanted: () => boolean): Promise<NodeConnection | null>;
     /** Whether the search continues after the log that was asked has refused the worker with `error`. */
     goesOn({ code, message }: LanyingError): boolean;

@@ -44,7 +44,7 @@ export declare class InflightJobs {
     delivered(clock: number, runs: DeliveredRun[], now: number): void;
     settled(number: number, clock: number, lost: Ranges, now: number): void;
     lose(lost: Ranges): void;
-    /** The next job, or null if there is none that may begin now. */
+    /** Starts the next job and returns it, or returns null if none may begin now. */
     nextJob(now: number, fits?: (job: Job) => boolean): Job | null;
     /** The job that `nextJob` would return. If there is none, the next frames ask for what a job still needs. */
     _nextStartable(now: number, fits?: (job: Job) => boolean): Job | null;
@@ -64,7 +64,7 @@ export declare class InflightJobs {
     get _prefetchedCount(): number;
     get _running(): number;
     get _isExclusive(): boolean;
-    /** The shortest so far, or 0 while that is in doubt. */
+    /** The shortest round trip to the leader so far, or 0 while that is in doubt. */
     get _roundTripS(): number;
     private get _isMeasured();
     /** Returns the `settle` frames to send. The next ones wait until these are confirmed, which batches acks. */

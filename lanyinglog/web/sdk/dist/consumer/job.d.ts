@@ -23,7 +23,7 @@ export declare class Job extends Message {
     ended: boolean;
     /** Becomes true when this worker no longer holds the message. Another worker may then have it. */
     lost: boolean;
-    /** The ack deadline is extended while this is true. */
+    /** Whether the worker keeps extending the job's ack deadline. */
     guarded: boolean;
     /** The same as `seq`, except that for a dead letter it is the seq of the message that failed. */
     readonly originalSeq: number;

@@ -40,11 +40,17 @@ export declare class LogSubscription {
     private _damagedAt;
     private _batch;
     private _at;
-    /** With `toLast`, it ends at the newest message. `onMove` is called whenever `place` may have changed. */
+    /**
+     * Begins to subscribe at `_cursor`. With `_toLast`, it ends at the newest message. `_onMove` is called whenever
+     * `place` may have changed.
+     */
     constructor(_servers: Servers, _cursor: Cursor, _timeout: number, _toLast?: boolean, _onMove?: () => void);
     /** Resolves when the start position is fixed. Every message published after that is received. */
     ready(): Promise<void>;
-    /** Resolves "new" and "last" by asking the leader, because the serving node may lag. */
+    /**
+     * Fixes the start and the end, and connects. It resolves "new" and "last" by asking the leader, because the serving
+     * node may lag.
+     */
     private _begin;
     /** The seq to resume from, unless the start is not fixed yet. All matching messages below it have been taken. */
     get nextSeq(): number | undefined;
@@ -55,19 +61,26 @@ export declare class LogSubscription {
     takeAll(): Message[];
     /** Waits until it has messages, has ended or is paused. After an error it may be called again, and continues. */
     fill(): Promise<void>;
-    /** Starts one if the connection is lost, and no reader seeks the next. */
+    /** Starts a placeholder subscription if the connection is lost, and no reader seeks the next. */
     private _startPlaceholder;
     private _endPlaceholder;
-    /** Holds nothing until the next `fill`, because most programs drop a subscription that has failed without closing it. */
+    /**
+     * Gives up the connection and the placeholder until the next `fill`, because most programs drop a subscription that
+     * has failed without closing it.
+     */
     pause(): void;
     private _fill;
     /**
-     * Retries on another node. If a run is undecodable there too, the producer encoded it wrongly, and the user is told.
+     * Leaves the node after `error`, so that the next read tries another. If a run is undecodable there too, the producer
+     * encoded it wrongly, and the user is told.
      */
     private _failOver;
     /** Returns credit for consumed messages, and waits for more. */
     private _more;
-    /** Returns with a connection, or throws why there is none. */
+    /**
+     * Subscribes at one node after another until that succeeds. Throws a permanent error, or `unavailable` after the
+     * timeout.
+     */
     private _connect;
     /**
      * Whether the user must see `error`. Trimmed messages are reported once, and the subscription continues after them.
@@ -76,7 +89,9 @@ export declare class LogSubscription {
     private _subscribe;
     private _onFrame;
     private _resetBackoff;
-    /** Gives up its slot, if it has one. With an `error`, the node is at fault. */
+    /**
+     * Gives up its slot of a connection, if it has one. With an `error`, the node is at fault, and new users avoid it.
+     */
     private _leave;
     /** Ends the subscription. `place` remains valid. */
     close(): void;

@@ -11,7 +11,7 @@ export interface Settle {
     trace?: string;
     acks: JobAck[];
 }
-/** By seq. */
+/** Jobs, by their seq. */
 export type JobsBySeq = Map<number, Job>;
 /** Returns the seqs of `jobs` in ascending order, each once. */
 export declare const seqsOf: (jobs: Job[]) => number[];
@@ -39,7 +39,7 @@ export declare class Outcomes {
     get _unsent(): JobAck[];
     /** Returns the frames with all unsent outcomes, and with an extension for each of `extended`. They count as sent. */
     _send(extended: Job[]): Settle[];
-    /** One frame for each reason and trace. The first has neither. */
+    /** Groups `acks` into one frame for each reason and trace. The first frame has neither. */
     private _settlesOf;
     /** Records that the leader has confirmed the whole round of frames. */
     _confirm(): void;

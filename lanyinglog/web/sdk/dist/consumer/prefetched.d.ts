@@ -21,13 +21,13 @@ export declare class PrefetchedJobs {
     _fits: ((job: Job) => boolean) | undefined;
     /** The jobs, in the order in which they start. */
     readonly _ready: JobsBySeq;
-    /** The same by lane, so that a failure touches only its own. */
+    /** The same jobs by lane, so that a failure touches only its own. */
     private readonly _lanes;
-    /** By lane. */
+    /** The gaps of each lane. */
     private readonly _gaps;
     /** The redeliveries that may not start yet. */
     readonly _unverified: Set<Job>;
-    /** `InflightJobs` keeps `_begun`, the running jobs, and `_busy`, their lanes, up to date. */
+    /** Starts without jobs. `InflightJobs` keeps `_begun`, the running jobs, and `_busy`, their lanes, up to date. */
     constructor(_owner: JobOwner, _outcomes: Outcomes, _begun: JobsBySeq, _busy: Set<number | null>);
     /** Adds the jobs of a delivery that the leader sent at `clock`. */
     _add(clock: number, runs: DeliveredRun[], transit: Transit): void;
@@ -50,7 +50,10 @@ export declare class PrefetchedJobs {
     _release(jobs: Job[]): void;
     /** Releases those of `seqs` that are prefetched, each with the rest of its lane. */
     _releaseNamed(seqs: Ranges): void;
-    /** A lane is released whole or not at all, and those that are `busy` stay. */
+    /**
+     * Releases up to `messages` of the newest jobs. A lane is released whole or not at all, and those that are `busy`
+     * stay.
+     */
     _releaseNewest(messages: number, busy: Set<number | null>): void;
     /** How many prefetched jobs could start together. */
     _countStartable(): number;

@@ -1,4 +1,7 @@
 import type { PlaceStorage } from "../platform/types.js";
 export declare const loadPlace: (storage: PlaceStorage, name: string) => string | Promise<string | null | undefined> | null | undefined;
-/** It throws what a synchronous storage throws. Nobody waits for an asynchronous one, so its failure is a warning. */
+/**
+ * Saves `place` under `name`. It throws what a synchronous storage throws. Nobody waits for an asynchronous one, so its
+ * failure is a warning.
+ */
 export declare function savePlace(storage: PlaceStorage, name: string, place: string): void;

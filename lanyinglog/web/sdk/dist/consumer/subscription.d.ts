@@ -8,7 +8,7 @@ import { type Message } from "../batch.js";
 import { type StartOption } from "./cursor.js";
 import type { PlaceStorage } from "../platform/types.js";
 export interface SubscribeOptions {
-    /** `first` is the oldest message there is, `new` the next one that is published. */
+    /** Where to begin. `first` is the oldest message there is, `new` the next one that is published. */
     start?: StartOption;
     /** The last seq to return, or `last` for the newest message when the subscription opens. */
     until?: number | "last" | Date;
@@ -27,13 +27,13 @@ export declare class Subscription implements AsyncIterableIterator<Message> {
     private readonly _only?;
     private readonly _filters;
     private _start;
-    /** Exists if the storage is asynchronous. */
+    /** Resolves when the saved place is loaded. It exists only if the storage is asynchronous. */
     private readonly _loading;
     private _saved;
     private readonly _timeout;
     /** If `start` is a place, its part for each log. */
     private _places;
-    /** The log whose turn it is comes first. */
+    /** The reader of each log. The log whose turn it is comes first. */
     private readonly _sources;
     private _current;
     /** Whether the logs that `start` names are known to exist or not. */
@@ -45,7 +45,7 @@ export declare class Subscription implements AsyncIterableIterator<Message> {
     private readonly _removed;
     private _wakeReader;
     private _closed;
-    /** A caller is waiting for a batch. A second one would take messages from it. */
+    /** Whether a caller is waiting for a batch. A second one would take messages from it. */
     private _isRead;
     private readonly _follow;
     private get _named();

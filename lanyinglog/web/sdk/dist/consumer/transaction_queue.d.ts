@@ -13,7 +13,10 @@ export declare class TransactionQueue {
     private readonly _joiner;
     private _waiting;
     private _requests;
-    /** The log repeats the refusal of an attempt, so a joint transaction must not use that of a part. */
+    /**
+     * The id for the attempts of joint transactions. The log repeats the refusal of an attempt, so they must not use that
+     * of a part.
+     */
     private readonly _attemptId;
     private _attempts;
     constructor(_conn: NodeConnection, _work: number, _log: string);

@@ -37,7 +37,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private readonly _demand;
     private readonly _batchSizes;
     private readonly _filters;
-    /** The filters of the group that it has warned of. */
+    /** The group's filters that this worker did not ask for, as it has last warned of them. */
     private _unaskedFilters;
     /** The calls of `next` that wait for a job. */
     private _freeSlots;
@@ -62,17 +62,20 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _attempts;
     /** The last attempt of each id that no transaction is using. Ids are used again, because the log has a row for each. */
     private readonly _freeAttempts;
-    /** Infinite if the leader wants no heartbeats. */
+    /** When the next heartbeat is due. Infinite if the leader wants none. */
     private _pingAt;
     private _conn;
-    /** Applies to the newest connection, also before the leader has let the worker in. */
+    /** Closes the newest connection if it is no longer wanted, also before the leader has let the worker in. */
     private _closeIfUnwanted;
     private _request;
-    /** Exists if the newest connection is fit for joint transactions. */
+    /** The queue that joins transactions. It exists if the newest connection is fit for that. */
     private _transactions;
     private _deadlineTimer;
     private _failure;
-    /** The program got an error and has not asked again. It has probably dropped this worker, which must take no job. */
+    /**
+     * Whether the program got an error and has not asked again. It has then probably dropped this worker, which must take
+     * no job.
+     */
     private _isForgotten;
     private _isStopped;
     private _leaves;
@@ -103,7 +106,10 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
      */
     transaction(job: Job | Job[], make: (result: Transaction) => unknown): Promise<Ack[] | null>;
     private _transactIf;
-    /** Retries until the outcome is known, which is safe because it commits at most once. */
+    /**
+     * Commits `batch` with the acks of `jobs`, or returns null if one is lost. It retries until the outcome is known,
+     * which is safe because it commits at most once.
+     */
     private _transact;
     /** Waits until the leader has confirmed the outcomes of all jobs ended so far. */
     flush(): Promise<void>;
@@ -126,9 +132,15 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     private _onFrame;
     private _warnOfUnaskedTopics;
     private _afterReply;
-    /** The demand follows in a microtask, so that all callers of `next` that can start a job have done so. */
+    /**
+     * Sends the reports that are due, and then the demand. That follows in a microtask, so that all callers of `next`
+     * that can start a job have done so.
+     */
     private _sendDue;
-    /** `want` goes before the jobs that it releases, or the leader would answer with the same messages. */
+    /**
+     * Sends a `want` frame if the demand has changed. It goes before the jobs that it releases, or the leader would
+     * answer with the same messages.
+     */
     private _sendWant;
     private _sendDemand;
     private _sendBegin;

@@ -38,10 +38,10 @@ export declare const enum Kind {
     routes = 79,
     partReceived = 89
 }
-/** To lose a connection with no more than this unconfirmed says nothing about its link. */
+/** The size of one packet. To lose a connection with no more than this unconfirmed says nothing about its link. */
 export declare const PACKET_BYTES = 1400;
 export interface Credentials {
-    /** For a cluster with TLS. Node.js only. */
+    /** The TLS options for a cluster that uses TLS. Node.js only. */
     tls?: TlsOptions;
     /** A token, or a function that returns one. The function is called again when a node refuses its token. */
     token?: string | (() => string | Promise<string>);
@@ -61,7 +61,7 @@ export declare class NodeConnection {
     _failure: NodeFailure | undefined;
     /** Whether it has failed while it was needed. */
     _isMissed: boolean;
-    /** Exists from the welcome on. */
+    /** Checks that the node is alive. It exists from the welcome on. */
     _watcher: Watcher | undefined;
     /** Whether anybody waits for the node. Otherwise a silent connection is closed, and gets no spare. */
     _isNeeded: () => boolean;
@@ -73,7 +73,7 @@ export declare class NodeConnection {
     _keptSMax: number;
     /** For how long it had been silent when it ended. That counts towards the timeouts of its users. */
     _silentS: number;
-    /** Until then it counts as active although no reply is due, because messages are likely. */
+    /** Until when it counts as active although no reply is due, because messages are likely. */
     _activeUntil: number;
     _hasDialed: boolean;
     _helloAt: number;
@@ -84,19 +84,22 @@ export declare class NodeConnection {
     /** Whether its welcome is overdue. */
     _isOverdue: boolean;
     _heardAt: number;
-    /** Sent since `_heardAt`. */
+    /** How many bytes were sent since `_heardAt`. */
     _unheardBytes: number;
     /** When the node last confirmed that it leads. */
     _ledAt: number;
     /** Which call of the token function its token is from. */
     _tokenNumber: number;
-    /** Exists if the token was not fetched for this connection. Whoever is forbidden then retries with a new one. */
+    /**
+     * Discards the token, so that whoever is forbidden retries with a new one. It exists only if the token was not
+     * fetched for this connection.
+     */
     _dropToken: (() => void) | undefined;
     /** The node's reason, if it has rejected the token. */
     refusal: LanyingError | undefined;
     /** For `network/socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
     isIdle?: () => boolean;
-    /** Another connection waits for its socket, so it should get no further request. */
+    /** Whether it should get no further request, because another connection waits for its socket. */
     isDraining?: boolean;
     /** The version of the routes, if it has changed since the welcome. */
     _routesVersion: number | undefined;
@@ -108,11 +111,11 @@ export declare class NodeConnection {
     _unconfirmedBytes: number;
     /** Whether a user has asked for frames of any size. If the link proves slow, it must ask again on a new connection. */
     _expectsLarge: boolean;
-    /** Exists while each read ends inside a frame. */
+    /** Measures how fast a frame arrives. It exists while each read ends inside a frame. */
     private _meter;
     private _openedAt;
     private _countedAt;
-    /** In both directions, since `_countedAt`. */
+    /** How many bytes it has carried in both directions since `_countedAt`. */
     private _carriedBytes;
     private _sentAt;
     private _transport;
@@ -130,19 +133,28 @@ export declare class NodeConnection {
     private _resolveEnded;
     /** The error frame that all handlers get when the connection ends. */
     private _lost;
-    /** With `_maySpan`, it may create a group whose filters also match topics of other logs. */
+    /**
+     * Prepares a connection, which `_open` then opens. With `_maySpan`, it may create a group whose filters also match
+     * topics of other logs.
+     */
     constructor(address: string, link: Link, _toLeader: boolean, _maySpan: boolean);
     /** Connects and completes the handshake, or throws. It has no timeout: `close` ends it. */
     _open(tls?: TlsOptions, token?: string, log?: string): Promise<void>;
     private _requireOpen;
     /** Throws unless `status`, which the node has just sent, is that of a leader. */
     _requireLeader(status: Fields): void;
-    /** A silent connection must get no new write, which could then no longer end as `not_sent`. */
+    /**
+     * Whether the node has stopped answering, or its welcome is overdue. Such a connection must get no new write, which
+     * could then no longer end as `not_sent`.
+     */
     get _isSilent(): boolean;
     /** The failure of a connection that `_isSilent`. */
     get _silence(): NodeFailure;
     get _replyDueSince(): number | null;
-    /** For a user that waits for messages, and fails after `timeout` without a node. Pages and apps spare their radio. */
+    /**
+     * Records that a user waits for messages, and fails after `timeout` without a node. The connection then stays active,
+     * unless it `mayRest`: pages and apps spare their radio.
+     */
     _expectMessages(timeout: number, mayRest: boolean): void;
     _noteMessage(): void;
     get lineage(): Lineage;
@@ -164,15 +176,17 @@ export declare class NodeConnection {
     /** Pings the node at once, for example after the machine was asleep. */
     probe(hasResumed?: boolean): void;
     _ping(): void;
-    /** A send buffer that has shrunk since the last call shows that the node is reading. */
+    /**
+     * Counts the node as heard if the send buffer has shrunk since the last call, which shows that the node is reading.
+     */
     _noteDrain(): void;
     private get _kindOfLoss();
     /** Whether the node has refused the token or the certificate. For a certificate, it closes without a word. */
     get _isUnauthorized(): boolean;
-    /** Like `close`, when the network or the node has failed. */
+    /** Closes the connection because the network or the node has failed. Tells the link if a frame was on its way. */
     lose(why?: string, kind?: FailureKind): void;
     _closeSilent(): void;
-    /** Like `close`, because of an `error` in the node's answer. */
+    /** Closes the connection because of an `error` in the node's answer. */
     _fail(error: unknown): void;
     close(why?: string, kind?: FailureKind): void;
 }

@@ -34,7 +34,7 @@ export interface RouteKeeper {
     readonly main: Servers;
     readonly _hasRoutes: boolean;
     readonly _reporter: StateReporter;
-    /** Infinite if calls never fail fast. */
+    /** After how many seconds without a node calls fail fast. Infinite if they never do. */
     readonly _failFastAfter: number;
     readonly _closesIdle: boolean;
     learn(conn: NodeConnection, version?: number): Promise<void>;
@@ -43,7 +43,7 @@ export interface RouteKeeper {
 export declare class Servers {
     private readonly _credentials;
     private readonly _logs;
-    /** Absent for `main`. */
+    /** The description of the log. Absent for `main`. */
     readonly route?: LogInfo | undefined;
     readonly _nodes: NodeTable;
     /** Whether the last connection to the leader went through an edge. */
@@ -53,7 +53,7 @@ export declare class Servers {
     /** The name of the log. */
     readonly log: string;
     _isClosed: boolean;
-    /** Set when the log has been removed. */
+    /** The error for all users of the log, once it has been removed. */
     removal: LanyingError | undefined;
     readonly tokens: Tokens;
     /** Open connections, subscriptions and workers, which close with the client. */
@@ -63,7 +63,10 @@ export declare class Servers {
     /** The connections of all subscriptions. */
     readonly pool: Pool;
     private readonly _leaderPool;
-    /** A large request would hold up all behind it. Apps have too few sockets to keep those apart. */
+    /**
+     * The leader's connections for large requests, which would hold up all behind them. Apps have too few sockets to keep
+     * those apart.
+     */
     private readonly _largePool;
     private readonly _spares;
     private readonly _leader;
@@ -74,11 +77,11 @@ export declare class Servers {
     /** The address and name of each node that has answered with that history. */
     private _holders;
     constructor(addresses: string[], _credentials: Credentials, _logs: RouteKeeper, 
-    /** Absent for `main`. */
+    /** The description of the log. Absent for `main`. */
     route?: LogInfo | undefined);
     private _newReachability;
     private _reachability;
-    /** Those that were given, and those that nodes have named. */
+    /** The addresses of the nodes: those that were given, and those that nodes have named. */
     get addresses(): string[];
     /**
      * Whether a new connection may be allowed what `error` has refused, because it will get a new token. `calls` is an
@@ -99,29 +102,41 @@ export declare class Servers {
     /** Records what becomes of a connection that has a user, and has it replaced if it falls silent. */
     private _track;
     private _noteAnswer;
-    /** One failure may mean that the whole log is down. `_keepTrying` finds out before any call fails fast. */
+    /**
+     * Starts the time without a leader, and that without any node. One failure may mean that the whole log is down, and
+     * `_keepTrying` finds out before any call fails fast.
+     */
     private _noteUnreachable;
     /** Whether calls may fail fast. Those with a token that is refused get that error instead. */
     private get _mayFailFast();
-    /** Calls that fail fast seek no connection, so the client must. Returns whether it does. */
+    /**
+     * Seeks a connection in the background if calls may fail fast, and returns whether it does. Calls that fail fast seek
+     * none themselves.
+     */
     private _keepTrying;
-    /** For a new call: a promise of its error if it must fail fast, and otherwise nothing. */
+    /** Returns a promise of an error if a new call must fail fast, and otherwise nothing. */
     _failFast(need: Need): Promise<never> | undefined;
     _token(): Promise<string | undefined>;
     private _noteTokenOutcome;
-    /** For requests over HTTP: the nodes refuse the token, or without a `refusal`, one has accepted it. */
+    /** Records that the nodes refuse the token over HTTP, or without a `refusal`, that one has accepted it. */
     noteRefusal(refusal?: NodeFailure): void;
     /** Opens `conn` with a token. Throws unless its node serves this log. */
     _connect(conn: NodeConnection): Promise<void>;
-    /** Over TCP, it also learns the other nodes, and which of them leads. */
+    /** Asks the node for its status. Over TCP, it also learns the other nodes, and which of them leads. */
     _askStatus(conn: NodeConnection): Promise<Fields>;
-    /** The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original. */
+    /**
+     * Throws if the node belongs to another cluster or history, and otherwise learns its eras and the other nodes' web
+     * addresses. The user's list may mix two clusters by mistake. A cluster restored from a backup replaces the original.
+     */
     private _checkCluster;
     private _checkRoutes;
-    /** For the text of a timeout. */
+    /** Why the last node could not be used, for the text of a timeout. */
     get _reason(): string;
     unavailable(timeout: number, outcome?: Outcome): LanyingError;
-    /** For requests over HTTP. The push code of other releases calls it too (`push/context.ts`). */
+    /**
+     * Records that a request over HTTP has failed at `address`. The push code of other releases calls it too
+     * (`push/context.ts`).
+     */
     noteFailure(address: string, text: string, toLeader: boolean, kind?: FailureKind): void;
     /** Records `failure`, so that its node is tried last. */
     _noteFailure(failure: NodeFailure, toLeader: boolean): void;

@@ -1,4 +1,4 @@
-/** Later releases may add kinds. */
+/** The ways in which a node can fail a client. Later releases may add kinds. */
 export type FailureKind = "unreachable" | "timeout" | "silent" | "closed" | "no_welcome" | "not_leader" | "no_leader" | "unauthorized" | "no_token" | "refused";
 export interface NodeFailure {
     readonly address: string;

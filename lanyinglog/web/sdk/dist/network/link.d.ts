@@ -10,10 +10,10 @@ export { now };
 /** The size of a small frame. It takes 1.6 s at 20 kbit/s. */
 export declare const FRAME_BYTES: number;
 export declare const MEMORY_S = 60;
-/** A connection that carries this much has room for any frame. */
+/** How many bytes a connection must carry to show that it has room for any frame. */
 export declare const PROVEN_BYTES: number;
 export declare const SLOW_BYTES_S = 32000;
-/** A client is active for this long after a message. It then checks a quiet node, while a phone's radio is on anyway. */
+/** How long a client is active after a message. It then checks a quiet node, while a phone's radio is on anyway. */
 export declare const ACTIVE_S = 5;
 /** Tells whether one transfer trickles. */
 export declare class TransferMeter {
@@ -21,10 +21,12 @@ export declare class TransferMeter {
     private _bytes;
     private _since;
     private _slowSteps;
-    /** Of those steps together. */
+    /** The bytes and the seconds of the successive slow steps together. */
     private _slowBytes;
     private _slowS;
-    /** On a link that `wasSlow`, one slow step is enough: a browser sees few steps of a small frame. */
+    /**
+     * Starts to measure. On a link that `_wasSlow`, one slow step is enough: a browser sees few steps of a small frame.
+     */
     constructor(_wasSlow?: boolean);
     /** Records that `size` more bytes have arrived, `seconds` after the last step. Returns `isSlow`. */
     add(size: number, seconds?: number): boolean;
@@ -33,7 +35,10 @@ export declare class TransferMeter {
     get isSlow(): boolean;
 }
 export interface Suspect {
-    /** A connection to `address` is late, and counts as silent at `silentAt`. This one may show that it is alive. */
+    /**
+     * Tells this connection that another one to `address` is late, and counts as silent at `silentAt`. This one may then
+     * show that the node is alive.
+     */
     doubt?(address: string, silentAt: number): void;
     closeIfQuiet(silentS: number): void;
 }
@@ -57,14 +62,22 @@ export declare class Link {
     get _queueS(): number;
     /** How long a handshake or an HTTP request may take after that many `timeouts`. The first few may be one node. */
     answerS(timeouts: number): number;
-    /** The seconds that HTTP adds to that. */
+    /** The seconds that an HTTP request gets in addition to `answerS`. It is 0 unless the link is slow. */
     get patience(): number;
-    /** One has timed out after `silentS`. Each of the others would otherwise cost a timeout of its own. */
+    /**
+     * Closes all connections and streams that have been quiet for `silentS`, after which one has timed out. Each would
+     * otherwise cost a timeout of its own.
+     */
     suspectAll(silentS: number): void;
     noteAnswer(seconds: number): void;
     _noteTrickle(meter: TransferMeter): void;
-    /** A connection was lost while a frame was on its way. */
+    /**
+     * Counts a connection that was lost while a frame was on its way. After `BREAKS_MAX` in a row, frames are kept small.
+     */
     _noteBreak(openedAt: number): void;
-    /** One connection has carried `size` bytes, at least `PROVEN_BYTES`, in `seconds`. */
+    /**
+     * Forgets the breaks, because one connection has carried `size` bytes, at least `PROVEN_BYTES`, in `seconds`. If that
+     * was fast, the link also stops counting as slow.
+     */
     noteCarried(size: number, seconds: number): void;
 }

@@ -28,10 +28,10 @@ export interface Observation {
 export type CheckResult = [state: State, checkAt: number, mustPing?: boolean];
 /** Judges one connection, whose welcome came `_greetingS` after the hello. */
 export declare class Liveness {
-    /** It may change between two pings, because an idle connection has more time. */
+    /** How long the node may be silent. It may change between two pings, because an idle connection has more time. */
     _silenceS: number;
     private readonly _greetingS;
-    /** Since the last answer that needed no ping. */
+    /** How long the last pings took, since the last answer that needed no ping. */
     private _pingTimesS;
     private _heardAt;
     private _ping;
@@ -39,15 +39,21 @@ export declare class Liveness {
     private _verdict;
     private _wasPostponed;
     constructor(
-    /** It may change between two pings, because an idle connection has more time. */
+    /** How long the node may be silent. It may change between two pings, because an idle connection has more time. */
     _silenceS: number, _greetingS: number);
     private get _stepS();
     private get _distanceS();
     /** When the connection counts as silent, unless its ping is answered. */
     get silentAt(): number;
-    /** Another connection to the node is late, and counts as silent at `silentAt`. Both then cost one wait. */
+    /**
+     * Makes the next check ping, because another connection to the node is late, and counts as silent at `silentAt`. Both
+     * then cost one wait.
+     */
     doubt(silentAt: number): void;
-    /** The late answers were the server's fault, so the next ones must count as late too. */
+    /**
+     * Forgets how long the last pings took. The late answers were the server's fault, so the next ones must count as late
+     * too.
+     */
     _forgetRoundTrip(): void;
     check(now: number, seen: Observation): CheckResult;
     private _noteAnswer;

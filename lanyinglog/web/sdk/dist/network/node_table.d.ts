@@ -10,7 +10,7 @@ export declare class NodeTable {
     /** The leader according to the last status, even if it can't be reached. */
     private _namedLeader;
     private _lastAvoided;
-    /** A node that fails moves to the end. */
+    /** What is known of each address, in the order in which to try them. A node that fails moves to the end. */
     private _records;
     readonly _given: string[];
     constructor(addresses: string[], _isWeb: boolean);
@@ -29,9 +29,15 @@ export declare class NodeTable {
     _noteStatus(status: Fields): void;
     /** Whether a status has given `address` for the node `name`. Any other address may be that of a balancer. */
     _isAddressOf(name: Value, address: Value): boolean;
-    /** What a node has refused as the leader says nothing about its use for readers. */
+    /**
+     * Records `failure`, and moves its node to the end. Readers avoid the node only if it was silent or has failed a
+     * reader: what it has refused as the leader says nothing about its use for them.
+     */
     _record(failure: NodeFailure, toLeader: boolean): void;
-    /** A node that was only late must not stay behind one that is still silent. */
+    /**
+     * Clears the failure of a node that has answered. If it was silent, it moves to the front: a node that was only late
+     * must not stay behind one that is still silent.
+     */
     _noteAnswer(address: string, isLeader: boolean): void;
     /** The last failure. If that is only a follower's, the leader's own failure says more. */
     _explain(): NodeFailure | undefined;

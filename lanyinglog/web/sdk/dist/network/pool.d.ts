@@ -7,9 +7,12 @@
  */
 import { type NodeConnection } from "./connection.js";
 import { type NodeFailure } from "./failure.js";
-/** That limit does not apply to publishes, so 64 of them share a connection. */
+/**
+ * The share of a slot that a publish takes. `REQUESTS_MAX` does not apply to publishes, so 64 of them share a
+ * connection.
+ */
 export declare const PUBLISH_SLOTS: number;
-/** A request with a longer body is large. */
+/** The longest body of a request that does not count as large. */
 export declare const SMALL_BYTES_MAX: number;
 /** What a pool needs of `Servers`. */
 interface Connector {
@@ -33,9 +36,15 @@ export declare class Pool {
      * The connection's `_tokenNumber` is above `newerThan`.
      */
     acquire(wanted: () => boolean, newerThan?: number, slots?: number): Promise<NodeConnection | null>;
-    /** Gives a slot back. That of the subscription `request` is free only when the node has confirmed its end. */
+    /**
+     * Gives a slot back, and ends the subscription `request`, if there is one. Its slot is free only when the node has
+     * confirmed that end.
+     */
     release(conn: NodeConnection, request?: number, slots?: number): void;
-    /** Sends new users to another node than that of `conn`, if there is one. */
+    /**
+     * Records `error` for the node of `conn`, and gives its connections no new users. These go to another node, if there
+     * is one.
+     */
     retire({ address, _isOpen, _isSilent }: NodeConnection, error: unknown): void;
     private _serve;
     private get _awaitsSpare();

@@ -16,15 +16,23 @@ export declare class Reachability {
     /** Since when a connection has been sought in vain. */
     _unreachableSince: number;
     private _timer;
-    /** `_keepTrying` is called when no user tries any more, and returns whether the client itself does. */
+    /**
+     * Takes two callbacks. `_onChange` is called at each update. `_keepTrying` is called when no user tries any more, and
+     * returns whether the client itself does.
+     */
     constructor(_onChange: () => void, _keepTrying: () => boolean);
     /** Why a connection is missing or silent. */
     get _cause(): NodeFailure | undefined;
-    /** A node that takes no further connection may still serve those that it has. */
+    /**
+     * Whether any connection is not silent. A node that takes no further connection may still serve those that it has.
+     */
     get _canServe(): boolean;
     _noteUnreachable(): void;
     _noteReached(): void;
-    /** Call it after each change of a field. */
+    /**
+     * Reports a change, and starts or stops the timer that notices when no user tries any more. Call it after each change
+     * of a field.
+     */
     _update(): void;
     private _onAbandoned;
 }

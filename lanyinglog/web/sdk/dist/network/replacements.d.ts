@@ -6,7 +6,7 @@ export declare class Replacements {
     private _countedAt;
     /** When `_noteLateEdge` last lowered the count. */
     private _othersTriedAt;
-    /** On a slow `_link`, spares count as recent for longer. */
+    /** Takes the client's link, because spares count as recent for longer on a slow one. */
     constructor(_link: {
         readonly _queueS: number;
     });

@@ -40,13 +40,16 @@ export interface SearchOptions {
     _pending: Set<NodeConnection>;
     /** The address of the connection that a spare is sought for. */
     _suspect: string | undefined;
-    /** Gets the number of rounds in a row in which every node that answered has refused the token or the certificate. */
+    /**
+     * Called after each round that has found nothing. It gets the number of rounds in a row in which every node that
+     * answered has refused the token or the certificate.
+     */
     _onFailedRound: (refusals: number, refusal?: NodeFailure) => void;
 }
 export declare class Search {
     private readonly _servers;
     private readonly _options;
-    /** Oldest first. */
+    /** The attempts that are open, oldest first. */
     private readonly _attempts;
     /** The attempts of this round. */
     private _tried;
@@ -59,7 +62,7 @@ export declare class Search {
     /** An attempt that holds up the others only for `HEAD_START_S` and a handshake. */
     private _favourite;
     constructor(_servers: Dialer, _options: SearchOptions);
-    /** Returns null if the connection is no longer wanted. */
+    /** Tries the nodes until one can be used, and returns its connection. Returns null if that is no longer wanted. */
     _run(): Promise<NodeConnection | null>;
     /** Gives up the handshakes and the calls of the token function that began without a network. */
     private _startOver;
@@ -73,7 +76,7 @@ export declare class Search {
     private _pause;
     private _checkOverdue;
     private _attempt;
-    /** Returns when the node is the one that is sought. Throws if it is not worth waiting for. */
+    /** Waits until the node has the role that is sought. Throws if it is not worth waiting for. */
     private _checkRole;
     private _noteFollower;
     private _record;

@@ -7,12 +7,18 @@ import { type NodeConnection } from "./connection.js";
 type Opening = Promise<NodeConnection | null>;
 export declare class Spares {
     private readonly _search;
-    /** By the connection that each may replace. */
+    /** The searches for spares, by the connection that each may replace. */
     private readonly _searches;
     constructor(_search: (suspect: NodeConnection, wanted: () => boolean) => Opening);
-    /** Call it when the state of `conn` has changed, and when it has ended. */
+    /**
+     * Starts or gives up the search for a spare of `conn`. Call it when the state of `conn` has changed, and when it has
+     * ended.
+     */
     _update(conn: NodeConnection): void;
-    /** The spare of a lost connection of this kind, if there is one. */
+    /**
+     * Takes over the search for a spare of a lost connection of this kind, and returns its result. Returns nothing if
+     * there is none.
+     */
     _claim(toLeader: boolean, maySpan: boolean, wanted: () => boolean): Opening | undefined;
     private _dial;
     private _drop;

@@ -10,18 +10,23 @@ export type StateListener = (state: ClientState) => unknown;
 export declare class StateReporter {
     _state: ClientState;
     readonly _parts: Set<Reachability>;
-    /** Exists while nodes refuse the token or the certificate. It outlasts the call that was refused. */
+    /** Why nodes refuse the token or the certificate, while they do. It outlasts the call that was refused. */
     _refusal: NodeFailure | undefined;
-    /** Exists while the token function keeps failing. */
+    /** The error of the token function, while that keeps failing. */
     _tokenFailure: NodeFailure | undefined;
     /** Called at each update, also if the state keeps its name. */
     _onAttempts: ((failure?: NodeFailure) => void) | undefined;
     private readonly _listeners;
     /** Whether the client has had a connection since it was last idle. */
     private _wasConnected;
-    /** Returns what removes the listener. */
+    /**
+     * Calls `listener` whenever the state's name changes, and logs what it throws. Returns a function that removes it.
+     */
     _listen(listener: StateListener): () => void;
-    /** Works in a microtask, so that no listener runs in the middle of a change. */
+    /**
+     * Derives the state from the connections of all logs. It works in a microtask, so that no listener runs in the middle
+     * of a change.
+     */
     _update(): void;
     _set(name: StateName, cause?: NodeFailure | null): void;
 }

@@ -9,14 +9,17 @@ export declare class Tokens {
     newest: string | undefined;
     readonly _isGiven: boolean;
     readonly canRenew: boolean;
-    /** The same, until it is dropped. */
+    /** The newest token, until it is dropped. */
     kept: string | undefined;
     /** How often the function has been called, which is also the number of its last token. */
     calls: number;
     private _fetch;
     private _failure?;
     private _refusedSince;
-    /** `_onOutcome` gets the function's error when the session has ended, and nothing when the function has returned. */
+    /**
+     * Takes a token, or a function that returns one. `_onOutcome` gets the function's error when the session has ended,
+     * and nothing when the function has returned.
+     */
     constructor(_source: string | (() => string | Promise<string>) | undefined, _onOutcome: (error?: Error) => void);
     /** Whether `get` would reuse a token, which may lack a right that the user has now. */
     get isReused(): boolean;

@@ -41,7 +41,10 @@ export declare class Watcher implements Suspect {
     private _checkAt;
     /** When the ping was sent that has no answer yet. */
     private _pingedAt;
-    /** Whether that ping has its cause elsewhere. To pass such a doubt on would make connections ping in turns. */
+    /**
+     * Whether that ping was caused by another connection's doubt. To pass such a doubt on would make connections ping in
+     * turns.
+     */
     private _isDoubted;
     constructor(_conn: Watched, _isWeb: boolean, _greetingS: number);
     /** For how long the connection has been silent. */

@@ -3,7 +3,10 @@ import type { SocketListener, TlsOptions, Transport } from "./types.js";
 /** Whether this is the build for apps. The other builds drop the code that depends on it. */
 export declare const IS_MINI: boolean;
 export declare const isMiniProgram: () => boolean;
-/** Throws `unsupported` if the platform lacks something. */
+/**
+ * Checks that the platform has what the client needs, and throws `unsupported` if not. In apps, it also adopts the mini
+ * program's API.
+ */
 export declare function setUp(_program?: MiniProgram): void;
 export declare function requireWebSocket(): void;
 export declare const hasTcp: () => boolean;
@@ -16,9 +19,12 @@ export declare function defaultServer(): string | undefined;
 export declare function openWebSocket(listener: SocketListener, url: string, protocol: string): Transport;
 export declare function openTcp(listener: SocketListener, address: string, tls?: TlsOptions): Promise<Transport>;
 export declare const newCanceller: () => Canceller;
-/** With its cache, Firefox would hold a request until another tab's stream of the same URL has ended. */
+/**
+ * Sends an HTTP request. An event stream bypasses the cache, with which Firefox would hold a request until another
+ * tab's stream of the same URL has ended.
+ */
 export declare function sendHttp(url: string, request: HttpRequest): Promise<HttpResponse>;
-/** A browser does not say whether it was the network or CORS. */
+/** The words for a request that has got no response. A browser does not say whether it was the network or CORS. */
 export declare const NO_ANSWER: string;
 /**
  * Repeats the import that has failed with `error`. Older versions of Chromium remember a failure until the page is
@@ -33,19 +39,22 @@ export declare function onResume(listener: (isNetworkNew?: boolean) => void): ()
 export declare function onOnline(listener: () => void): () => void;
 /** Whether the browser says that it has no network. A node on the same machine answers all the same. */
 export declare const isOffline: () => boolean;
-/** In apps, it calls the listeners of `onResume`. */
+/** Calls the listeners of `onResume` in apps, and does nothing elsewhere. */
 export declare function resume(): void;
-/** Seconds, for timeouts. In apps it stands still in the background. */
+/** Returns monotonic seconds, for timeouts. In apps this clock stands still in the background. */
 export declare const now: () => number;
-/** Seconds, for what expires at the nodes, whose time does not stand still. */
+/**
+ * Returns monotonic seconds that also pass in the background, for what expires at the nodes, whose time does not stand
+ * still.
+ */
 export declare const realNow: () => number;
 export declare const inMicrotask: (work: () => void) => void;
-/** In Node.js, after the I/O that is ready. Elsewhere in a microtask. */
+/** Runs `work` soon: in Node.js after the I/O that is ready, and elsewhere in a microtask. */
 export declare const afterIo: (work: () => void) => unknown;
 export declare const toBytes: (text: string) => Uint8Array;
-/** Throws unless `data` is UTF-8. */
+/** Decodes `data` as UTF-8, and throws if it is not. */
 export declare const toText: (data: Uint8Array) => string;
-/** Replaces what is not UTF-8, and drops a byte order mark. */
+/** Decodes `data` as UTF-8. It replaces what is not, and drops a byte order mark. */
 export declare const toLenientText: (data: Uint8Array) => string;
 export declare const PRINTABLE: RegExp;
 export declare const WORD: RegExp;
@@ -53,6 +62,9 @@ export declare const WORD: RegExp;
 export declare const needsSeed: () => boolean;
 export declare function setSeed(_seed: string): void;
 export declare const randomBytes: (count: number) => Uint8Array;
-/** A page from plain HTTP has no `crypto.subtle`. `digest` only stands in, because it takes over ten times as long. */
+/**
+ * Returns the SHA-256 of `data`. Our own `digest` takes over ten times as long, so it only stands in on a page from
+ * plain HTTP, which has no `crypto.subtle`.
+ */
 export declare function sha256(data: Uint8Array): Promise<Uint8Array>;
 export declare const defaultStorage: () => PlaceStorage | undefined;

@@ -14,11 +14,14 @@ export interface JointPart {
     _items?: ConditionItem[];
 }
 type ConditionItem = [subject: string, key: string | null, ...rest: unknown[]];
-/** Parts share no run, because a node reads the sum of an increment only if that is alone in its run. */
+/**
+ * Encodes `parts` as one batch. Parts share no run, because a node reads the sum of an increment only if that is alone
+ * in its run.
+ */
 export declare function encodeJoint(id: Uint8Array, number: number, parts: JointPart[], attempt?: Attempt): Uint8Array;
-/** The choices of one producer or worker. */
+/** Chooses the parts that one producer or worker joins, and stops joining while refusals are frequent. */
 export declare class Joiner {
-    /** The parts that have yet to make up for refusals. */
+    /** How many parts must yet be stored to make up for refusals. */
     private _debt;
     /** The first parts of `waiting` that may form a joint batch. */
     _joinable<P extends JointPart>(waiting: P[]): P[];

@@ -18,7 +18,7 @@ export interface Ack {
     log: string;
     seq: number;
     timestamp: bigint;
-    /** An earlier attempt had already stored the message. It is stored only once. */
+    /** Whether an earlier attempt had already stored the message. It is stored only once. */
     duplicate: boolean;
 }
 /**
@@ -88,7 +88,7 @@ export declare class Publisher {
     /** Fails the segments that have timed out, and drops those that can't have been stored. */
     private _dropLate;
     close(why?: LanyingError): void;
-    /** Fails every call: with `unknown` if its messages may be stored. */
+    /** Fails every call: with `unknown` if its messages may be stored, and otherwise with `unsent`. */
     private _failAll;
 }
 export declare const acksOf: (frame: Frame, log: string) => Ack[];

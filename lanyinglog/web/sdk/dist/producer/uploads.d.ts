@@ -4,7 +4,7 @@
  */
 import { type Frame } from "../codec.js";
 import { type NodeConnection } from "../network/connection.js";
-/** Small batches or parts in flight. */
+/** How many small batches or parts may be in flight on a slow link. */
 export declare const SLOW_WINDOW = 3;
 export declare class PacedUploads {
     private readonly _conn;
@@ -14,9 +14,9 @@ export declare class PacedUploads {
     _isSending: boolean;
     private _probedAt;
     private _inFlight;
-    /** Exists while frames queue up, so that replies come at the rate of the link. */
+    /** Measures the rate of replies. It exists while frames queue up, so that replies come at the rate of the link. */
     private _meter;
-    /** `onFree` is called when `_isSending` turns false. */
+    /** Paces the uploads to `_log` on `_conn`. `_onFree` is called when `_isSending` turns false. */
     constructor(_conn: NodeConnection, _log: string, _onFree: () => void);
     /** Begins a probe if `queuedBytes` need one, and returns whether it did. */
     probes(queuedBytes: number): boolean;

@@ -5,11 +5,11 @@ type VendorSettings<Value> = Record<string, Record<string, Value>>;
 export interface CategoryRules {
     /** Wakes each user at most this often, such as `"2/day"`. */
     cap?: string;
-    /** Such as `"22:00-08:00"`, on each user's clock. */
+    /** The hours in which no device is woken, such as `"22:00-08:00"`, on each user's clock. */
     quiet?: string | [string, string];
     /** The time zone of users who have none. The default is UTC. */
     zone?: string;
-    /** Only users who have consented get it. */
+    /** Whether only users who have consented get it. */
     optIn?: boolean;
     /** Wakes users in their own quiet hours too, as a login code must. */
     ignoreQuiet?: boolean;
@@ -28,7 +28,7 @@ export interface Categories {
     /** Replaces all rules of the category. */
     set(name: string, rules?: CategoryRules): Promise<Category>;
     list(): Promise<Category[]>;
-    /** Resolves to whether it had been set. */
+    /** Removes the category's rules, and resolves to whether it had been set. */
     remove(name: string): Promise<boolean>;
 }
 export declare function categories(call: Call): Categories;

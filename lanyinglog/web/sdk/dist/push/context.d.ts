@@ -5,7 +5,10 @@ export interface PushContext {
     timeout: number;
     /** Aborted when the client is closed. */
     signal: Signal;
-    /** Those of the client's `network/backoff.ts`. The copies in the push code do not hear of `client.wake()`. */
+    /**
+     * The client's own `pause` and `sleep`, from `network/backoff.ts`. The copies in the push code do not hear of
+     * `client.wake()`.
+     */
     pause?(seconds: number, signal: Signal): Promise<void>;
     sleep?(seconds: number, signal: Signal): Promise<void>;
 }

@@ -19,7 +19,7 @@ export interface InboxEntry {
     url?: string;
     data?: Record<string, unknown>;
     category?: string;
-    /** It replaces an earlier entry with the same key. */
+    /** A key by which it replaces an earlier entry that has the same. */
     collapse?: string;
     image?: string;
     actions?: Action[];
@@ -39,5 +39,8 @@ export interface NotificationsOptions {
     timeout?: number;
 }
 export declare function listInbox(http: Http, { timeout }: NotificationsOptions): Promise<ListedEntry[]>;
-/** Reconnects for ever, until it or the client is closed, or an error that a retry can't fix. */
+/**
+ * Yields the unread entries, and then each new one. It reconnects for ever, until it or the client is closed, or an
+ * error that a retry can't fix.
+ */
 export declare function followInbox(http: Http, options: InboxOptions, closed: Canceller): AsyncGenerator<InboxEntry, void, undefined>;

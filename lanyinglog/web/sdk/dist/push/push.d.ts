@@ -11,13 +11,13 @@ export interface Preferences {
     consent: Record<string, boolean | null>;
     /** An IANA time zone. `enable` sets that of the browser. */
     zone: string | null;
-    /** That of templates, in place of each device's own. It is absent until it is set, and null removes it. */
+    /** The language of templates, in place of each device's own. It is absent until it is set, and null removes it. */
     language?: string | null;
 }
 export interface Device {
     id: string;
     provider: string;
-    /** Seconds since the epoch. */
+    /** When it was registered, and when it was last seen, in seconds since the epoch. */
     registered: number;
     seen: number;
     /** Why nothing is sent to it until it registers again. */
@@ -36,14 +36,17 @@ export interface ImportedDevice {
     language?: string;
 }
 export interface DeviceOptions {
-    /** That of `register`. It is sent in place of the client's token. */
+    /** The device's secret, which `register` has returned. It is sent in place of the client's token. */
     secret?: string;
     timeout?: number;
 }
 export declare class Push {
     private readonly _context;
     private _http;
-    /** Only an inbox waits for the download. A call would take its token afterwards, and might act for the next user. */
+    /**
+     * Loads the push code, and returns it with its HTTP client. Only an inbox passes a `timeout` to retry the download. A
+     * call would take its token afterwards, and might act for the next user.
+     */
     private _load;
     /**
      * Asks the user for permission, installs the service worker, and registers this browser, its time zone and language.

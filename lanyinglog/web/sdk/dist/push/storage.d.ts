@@ -20,7 +20,10 @@ export interface PendingReceipt extends Pick<Registration, "secret" | "origins">
 }
 export type RegistrationKey = "registration" | `registration ${string}`;
 interface Stored {
-    /** That for the provider `webpush`. One origin may have several apps, so each other provider has its own key. */
+    /**
+     * The registration for the provider `webpush`. One origin may have several apps, so each other provider has its own
+     * key.
+     */
     registration?: Registration;
     [named: `registration ${string}`]: Registration | undefined;
     /** The key of the registration that the service worker with a scope has. */

@@ -17,7 +17,10 @@ export interface EnableOptions extends DisableOptions {
      */
     serviceWorker?: string | Registration;
 }
-/** Returns the device's id. The caller has asked for permission. */
+/**
+ * Installs the service worker, subscribes to Web Push, and registers this browser. Returns the device's id. The caller
+ * has asked for permission.
+ */
 export declare function enable(http: Http, options: EnableOptions): Promise<string>;
 export declare function disable(http: Http, { provider, timeout }: DisableOptions): Promise<void>;
 export {};

@@ -1,4 +1,4 @@
-/** For each number, 0 restores the default. */
+/** The settings of a webhook that can be changed. For each number, 0 restores the default. */
 export interface WebhookSettings {
     /** The most requests under way, for all pushers together. */
     concurrency?: number;
@@ -83,7 +83,10 @@ export declare class Webhooks {
     }): Promise<WebhookAttempt[]>;
     pause(name: string): Promise<void>;
     resume(name: string): Promise<void>;
-    /** Resolves to a new secret. For `overlap` seconds, requests are signed with the old one too. */
+    /**
+     * Replaces the webhook's secret, and resolves to the new one. For `overlap` seconds, requests are signed with the old
+     * one too.
+     */
     rotate(name: string, { overlap }?: {
         overlap?: number | undefined;
     }): Promise<string>;

@@ -5,5 +5,8 @@ export interface LanyingProviderProps extends SessionOptions {
     children?: ReactNode;
 }
 export declare const SessionContext: import("react").Context<Session | null>;
-/** A change of `user` or `servers` mounts the children anew, so that not even their own state reaches the next user. */
+/**
+ * Gives its children the session of one user. A change of `user` or `servers` mounts them anew, so that not even their
+ * own state reaches the next user.
+ */
 export declare function LanyingProvider(props: LanyingProviderProps): ReactElement;

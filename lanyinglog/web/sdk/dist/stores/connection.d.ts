@@ -10,7 +10,7 @@ export interface ConnectionSnapshot {
     readonly state: StateName;
     /** The last failure of the token function, or of an attempt to connect. A lost connection changes only `state`. */
     readonly error: StoreError | null;
-    /** For all other calls. It is null at first, and on a server. */
+    /** The session's client, for all other calls. It is null at first, and on a server. */
     readonly client: Client | null;
 }
 export declare class ConnectionStore extends LazyStore<ConnectionSnapshot> {
@@ -18,7 +18,7 @@ export declare class ConnectionStore extends LazyStore<ConnectionSnapshot> {
     private readonly _token;
     private readonly _connect;
     private readonly _onClient;
-    /** Only for listeners, because the client closes after the last one. */
+    /** Resolves to the client. Only listeners may use it, because the client closes after the last one. */
     connecting: Promise<Client>;
     private _client;
     private _connectError;
@@ -28,7 +28,10 @@ export declare class ConnectionStore extends LazyStore<ConnectionSnapshot> {
     constructor(_user: string, _token: TokenSource, _connect: (token: () => Promise<string>) => Promise<Client>, _onClient: (client: Client, scope: Scope) => void);
     protected _start(scope: Scope): void;
     private _adopt;
-    /** To the client, an error here is an outage: it keeps its calls, and asks again later. */
+    /**
+     * Calls the token function, and throws unless it returns a token of this user. To the client, such an error is an
+     * outage: it keeps its calls, and asks again later.
+     */
     private _fetchToken;
     private _failureOf;
     protected _makeSnapshot(): ConnectionSnapshot;

@@ -5,7 +5,7 @@ export interface StoreError extends Error {
     readonly outcome?: "definite" | "unknown";
 }
 export declare function storeError(code: string, message: string, outcome?: StoreError["outcome"]): StoreError;
-/** `wx` throws `{ errMsg }`. */
+/** Turns whatever was thrown into an error with a message. `wx` throws `{ errMsg }`. */
 export declare function asError(thrown: any): StoreError;
 /** Whether the log no longer continues what a store has read. */
 export declare function isGap(error: StoreError): boolean;

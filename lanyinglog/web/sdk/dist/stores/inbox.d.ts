@@ -8,7 +8,7 @@ import type { Client, ListedEntry } from "../client.js";
 import { type FeedSnapshot, FeedStore } from "./feed.js";
 import type { Scope } from "./scope.js";
 export interface InboxSnapshot extends FeedSnapshot {
-    /** The newest first. */
+    /** The notifications, newest first. */
     readonly notifications: readonly ListedEntry[];
     readonly unread: number;
     readonly isLoaded: boolean;

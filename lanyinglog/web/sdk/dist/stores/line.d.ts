@@ -5,7 +5,7 @@ import type { StoreError } from "./errors.js";
 export declare const NAME_HEADER = "line-name";
 export type LineStatus = "pending" | "sent" | "failed" | "unknown";
 export interface Line {
-    /** Unique in its room, and the same in every status. */
+    /** Identifies the line. It is unique in its room, and the same in every status. */
     readonly key: string;
     readonly author: string;
     readonly text: string;
@@ -15,8 +15,14 @@ export interface Line {
     /** Why it has failed, is unknown, or is still pending. */
     readonly error: StoreError | null;
 }
-/** A key has the author's topic, so a member who copies the name of another's line can't stand in for it. */
+/**
+ * Returns the key of the line `name`. It includes the author's topic, so a member who copies the name of another's line
+ * can't stand in for it.
+ */
 export declare function keyOf(topic: string, name: string): string;
 export declare function lineOfMessage(message: Message, key: string): Line;
-/** Names need only differ among one user's lines. Mini programs have no other randomness before they connect. */
+/**
+ * Returns a new name for a line or a tab, from the time and `Math.random`. Names need only differ among one user's
+ * lines, and mini programs have no other randomness before they connect.
+ */
 export declare function newName(): string;

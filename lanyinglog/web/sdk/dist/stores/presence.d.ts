@@ -4,7 +4,7 @@ import type { ConnectionStore } from "./connection.js";
 import { type FeedSnapshot, FeedStore } from "./feed.js";
 import type { Scope } from "./scope.js";
 export interface PresenceSnapshot extends FeedSnapshot {
-    /** Sorted. It is empty above 1,000 users, and for a user who may not see names. */
+    /** The users' names, sorted. It is empty above 1,000 users, and for a user who may not see names. */
     readonly users: readonly string[];
     readonly count: number;
 }

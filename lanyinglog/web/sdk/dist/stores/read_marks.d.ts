@@ -10,7 +10,7 @@ import { type StoreError } from "./errors.js";
 import { FeedStore } from "./feed.js";
 import type { Scope } from "./scope.js";
 interface MarkSnapshot {
-    /** Undefined until the mark is loaded, refused or advanced. */
+    /** The timestamp of the last line that was read. Undefined until the mark is loaded, refused or advanced. */
     readonly mark: bigint | undefined;
     readonly error: StoreError | null;
 }
@@ -18,21 +18,23 @@ interface MarkSnapshot {
 export declare class ReadMarks {
     readonly connection: ConnectionStore;
     private readonly _user;
-    /** `scope` is that of the client, so that a mark is saved also after its room is closed. */
+    /**
+     * The client that saves marks. `scope` is that of the client, so that a mark is saved also after its room is closed.
+     */
     saving: {
         client: Client;
         scope: Scope;
     } | undefined;
     private readonly _held;
     constructor(connection: ConnectionStore, _user: string);
-    /** The caller must subscribe to it at once. */
+    /** Returns the store with the mark of `room`. The caller must subscribe to it at once. */
     of(room: string): ReadMark;
 }
 export declare class ReadMark extends FeedStore<MarkSnapshot> {
     private readonly _marks;
     private readonly _key;
     isSaving: boolean;
-    /** Undefined until it is loaded, and null if there is none. */
+    /** The mark's row. It is undefined until it is loaded, and null if there is none. */
     private _row;
     /** The mark of this page, which counts before it is saved. */
     private _local;

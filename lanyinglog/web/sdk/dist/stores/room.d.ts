@@ -11,7 +11,7 @@ import type { Outbox } from "./outbox.js";
 import type { ReadMarks } from "./read_marks.js";
 import type { Scope } from "./scope.js";
 export interface RoomSnapshot extends FeedSnapshot {
-    /** The oldest first. Lines that are not sent come last. */
+    /** The room's lines, oldest first. Those that are not sent come last. */
     readonly lines: readonly Line[];
     /** Whether the newest lines have arrived. `send` works before that. */
     readonly isLoaded: boolean;
@@ -32,31 +32,40 @@ export declare class RoomStore extends FeedStore<RoomSnapshot> {
     private readonly _outbox;
     private readonly _marks;
     private readonly _queue;
-    /** Exists once the store has started. */
+    /** How far the user has read this room. It exists once the store has started. */
     private _readMark;
     /** Whether `markRead` waits for the lines. */
     private _isMarkDue;
     private _timeline;
     private _acknowledged;
     private _reading;
-    /** It stays after the room has loaded again, because lines that the user saw or awaited may be gone. */
+    /**
+     * The error that reported a gap in the log. It stays after the room has loaded again, because lines that the user saw
+     * or awaited may be gone.
+     */
     private _gap;
     constructor(connection: ConnectionStore, _room: string, _outbox: Outbox, _marks: ReadMarks);
     protected _start(scope: Scope): void;
     protected _restart(): void;
     protected _setError(error: StoreError | null): void;
     protected _follow(client: Client, scope: Scope): Promise<void>;
-    /** Unread lines are counted here, because a count at a node would cost a request for each new line. */
+    /**
+     * Loads older lines if they could be unread. The store counts those itself, because a count at a node would cost a
+     * request for each new line.
+     */
     private _loadUnread;
     private readonly _loadOlder;
     private _prependPage;
     private readonly _send;
     private readonly _discard;
     private readonly _markRead;
-    /** Returns whether any of `lines` was unread. */
+    /** Moves the read mark to the newest of `lines` that another user wrote. Returns whether any was unread. */
     private _advanceMark;
     protected _forget(): void;
-    /** A line may come back before its acknowledgement, or before this tab finds it in the storage. */
+    /**
+     * Drops the unsent and acknowledged lines that have come back from the log, and makes the next snapshot. A line may
+     * come back before its acknowledgement, or before this tab finds it in the storage.
+     */
     protected _notify(): void;
     protected _makeSnapshot(): RoomSnapshot;
 }

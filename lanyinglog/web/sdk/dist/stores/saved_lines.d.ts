@@ -22,7 +22,9 @@ export interface LineStorage {
 export interface TypedLine {
     readonly name: string;
     readonly text: string;
-    /** Above that of each line that was waiting when this one was typed. A clock could step back. */
+    /**
+     * Its place in the queue, above that of each line that was waiting when this one was typed. A clock could step back.
+     */
     readonly order: number;
     readonly typedAtMs: number;
 }
@@ -39,15 +41,17 @@ export declare class SavedLines {
     private readonly _prefix;
     private readonly _tab;
     constructor(_storage: LineStorage, user: string, room: string);
-    /** The lines by name. It skips what is no line. */
+    /** Reads the lines from the storage, by name. It skips what is no line. */
     load(): Map<string, SavedLine>;
     add({ name, text, order, typedAtMs }: TypedLine, attempted?: 0 | 1): void;
     addAttempt(line: TypedLine, atMs: number): void;
     removeAttempt(name: string): void;
     stop(name: string, { code, message, outcome }: StoreError): void;
-    /** The line goes first, because without its other keys it would look new. */
+    /**
+     * Removes all keys of the line `name`. The line itself goes first, because without its other keys it would look new.
+     */
     remove(name: string): void;
-    /** Without the prefix. They are sorted, so that a line precedes its other keys. */
+    /** Returns this room's keys without the prefix. They are sorted, so that a line precedes its other keys. */
     private _keys;
     private _read;
     private _write;

@@ -6,7 +6,7 @@ export declare class Scope {
     onEnd(cleanup: () => void): () => void;
     /** A scope that ends with this one at the latest. */
     child(): Scope;
-    /** Returns early if the scope ends. */
+    /** Waits for `seconds`, or until the scope ends. */
     sleep(seconds: number): Promise<void>;
     end(): void;
 }

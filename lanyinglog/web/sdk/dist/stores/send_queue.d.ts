@@ -12,14 +12,17 @@ export declare const UNSENT_LINES_MAX = 100;
 export interface QueuedLine extends SavedLine {
     /** This tab's earliest attempt that may have stored it, or `Infinity`. */
     ownAttemptAtMs: number;
-    /** `removed` means that someone else has taken it out of the storage: it may be sent, or discarded. */
+    /**
+     * Where the line is kept. `removed` means that someone else has taken it out of the storage: it may be sent, or
+     * discarded.
+     */
     place: "memory" | "storage" | "removed";
     readonly isTypedHere: boolean;
     lastError: StoreError | null;
 }
 export interface QueueListener {
     onChange(): void;
-    /** `line` has left the queue, because the log has it at `timestamp`. */
+    /** Called when `line` has left the queue, because the log has it at `timestamp`. */
     onSent(line: Line, timestamp: bigint): void;
 }
 /** When the earliest attempt began that may have stored `line`, or `Infinity`. */
@@ -39,25 +42,30 @@ export declare class SendQueue {
     get lines(): Line[];
     /** The line to send next. */
     get head(): QueuedLine | undefined;
-    /** Returns false if the queue is full. */
+    /** Queues a new line, and saves it. Returns false if the queue is full. */
     add(text: string): boolean;
     /** Takes over what other tabs and earlier pages have saved. */
     sync(): void;
     private _merge;
-    /** Returns a function that withdraws this attempt, and leaves earlier ones. */
+    /**
+     * Records that an attempt to send `line` begins. Returns a function that withdraws this attempt, and leaves earlier
+     * ones.
+     */
     beginAttempt(line: QueuedLine): () => void;
     noteOutage(line: QueuedLine, error: StoreError): void;
-    /** No tab sends `line` again. */
+    /** Stops `line` with `error`, so that no tab sends it again. */
     stop(line: QueuedLine, error: StoreError): void;
-    /** The log has the line with this `key`, whatever its status was. */
+    /** Removes the line with this `key`, whatever its status was, and reports it as sent, because the log has it. */
     confirm(key: string, timestamp: bigint): void;
-    /** It leaves a pending line, which some tab may be sending. */
+    /** Removes the failed or unknown line with this `key`. It leaves a pending line, which some tab may be sending. */
     discard(key: string): void;
     private _find;
     private _remove;
     private _record;
     private _unsave;
-    /** Returns whether there is a storage, and `use` has succeeded. */
+    /**
+     * Calls `use` with the storage, and records its error. Returns whether there is a storage, and `use` has succeeded.
+     */
     private _tryStorage;
     private _inOrder;
     private _asShown;

@@ -24,7 +24,10 @@ export declare class Sender {
     private _attempt;
     private _isNext;
     private _resend;
-    /** It is never resent, because the user may have seen it fail in another tab, and typed it again. */
+    /**
+     * Seeks a line that was removed from the storage in the history, and gives it up if it is not there. It is never
+     * resent, because the user may have seen it fail in another tab, and typed it again.
+     */
     private _resolveRemoved;
     private _giveUp;
     private _publish;

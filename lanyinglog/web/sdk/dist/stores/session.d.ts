@@ -8,7 +8,7 @@ import type { LineStorage } from "./saved_lines.js";
 import { type Store } from "./store.js";
 import { type TableSnapshot } from "./table.js";
 export interface SessionOptions {
-    /** As for `connect`. */
+    /** The addresses of the cluster, as for `connect`. */
     servers?: string | string[];
     /** The `sub` of the tokens. The page names it, so that lines can be queued while no token can be fetched. */
     user: string;
@@ -18,16 +18,22 @@ export interface SessionOptions {
     /** In a mini program: `wx` or `uni`. */
     platform?: ConnectOptions["platform"];
 }
-/** With `null` for its filter or name, a store stays empty, and neither connects nor loads. */
+/**
+ * Makes the stores of one user. With `null` for its filter or name, a store stays empty, and neither connects nor
+ * loads.
+ */
 export interface Session {
     connection(): Store<ConnectionSnapshot>;
-    /** `filter` is like `room.7b.chat.*`, and its `*` stands for the author. */
+    /** Returns the store of a room's lines. `filter` is like `room.7b.chat.*`, and its `*` stands for the author. */
     room(filter: string | null): Store<RoomSnapshot>;
     presence(filter: string | null): Store<PresenceSnapshot>;
     table(name: string | null, prefix?: string): Store<TableSnapshot>;
     inbox(): Store<InboxSnapshot>;
 }
 type Connect = (servers: SessionOptions["servers"], options: ConnectOptions) => Promise<Client>;
-/** `connect` is that of either build of the client. The client is open while any of the stores has a listener. */
+/**
+ * Creates a user's session, with the `connect` of either build of the client. The client is open while any of the
+ * stores has a listener.
+ */
 export declare function createSession(connect: Connect, { servers, user, token, storage, platform }: SessionOptions): Session;
 export {};

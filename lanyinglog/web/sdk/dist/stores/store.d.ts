@@ -3,7 +3,10 @@ import { Scope } from "./scope.js";
 export interface Store<Snapshot> {
     /** Calls `listener` after each new snapshot. Returns a function that removes it. */
     subscribe(listener: () => void): () => void;
-    /** The same object until something changes. A new one keeps the parts that have not changed. */
+    /**
+     * Returns the present snapshot, which is the same object until something changes. A new one keeps the parts that have
+     * not changed.
+     */
     getSnapshot(): Snapshot;
     /** The snapshot before anything is loaded, which a server and the hydrating page agree on. */
     getServerSnapshot(): Snapshot;
@@ -12,7 +15,7 @@ export interface Store<Snapshot> {
 export declare function constantStore<Snapshot>(snapshot: Snapshot): Store<Snapshot>;
 export declare abstract class LazyStore<Snapshot> implements Store<Snapshot> {
     onStop: () => void;
-    /** Exists while the store works. */
+    /** The lifetime of the store's work. It exists only while the store works. */
     protected _scope: Scope | undefined;
     private readonly _listeners;
     private _initial;

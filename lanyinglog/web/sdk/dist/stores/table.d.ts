@@ -4,7 +4,7 @@ import type { ConnectionStore } from "./connection.js";
 import { type FeedSnapshot, FeedStore } from "./feed.js";
 import type { Scope } from "./scope.js";
 export interface TableSnapshot extends FeedSnapshot {
-    /** Sorted by key. */
+    /** The current rows, sorted by key. */
     readonly rows: readonly Row[];
     readonly isLoaded: boolean;
 }

@@ -2,7 +2,7 @@
 import type { HistoryPage, Message } from "../client.js";
 import { type Line } from "./line.js";
 export declare class Timeline {
-    /** As `before` of `history`, it gets the lines before these. It is null if there are none. */
+    /** The position to pass as `before` to `history`, for the lines before these. It is null if there are none. */
     before: string | number | null;
     private _entries;
     private readonly _byKey;

@@ -1,8 +1,14 @@
 /** The `sub` that a JSON Web Token claims, if it is one. The nodes check its signature. */
 export declare function userOfToken(token: string): unknown;
-/** The client's `topicToken`, which the stores can't import without the client's platform. */
+/**
+ * Escapes a user's name as one token of a topic. It copies the client's `topicToken`, which the stores can't import
+ * without the client's platform.
+ */
 export declare function escapeUser(user: string): string;
 /** The part of a room's `filter` that precedes the author. */
 export declare function roomOfFilter(filter: string): string;
-/** Only the topic proves who wrote a message. A member can put anything into a payload or a header. */
+/**
+ * Returns the user that the last token of `topic` names. Only the topic proves who wrote a message: a member can put
+ * anything into a payload or a header.
+ */
 export declare function authorOfTopic(topic: string): string;

@@ -2,7 +2,7 @@ import { type NodeConnection } from "../network/connection.js";
 import { type Servers } from "../network/discovery.js";
 import type { Lineage } from "../lineage.js";
 import { Row, type RowPage } from "../rows.js";
-/** A get if it has `keys`, and otherwise a scan. */
+/** A read of rows: a get if it has `keys`, and otherwise a scan. */
 export interface RowQuery {
     table: string;
     keys?: string[];
@@ -23,7 +23,7 @@ export declare class RowReader {
     /** How many connections have begun to open, and which of them `_conn` is. */
     private _openings;
     private _connNumber;
-    /** For a scan on a slow link. */
+    /** How many rows the next page of a scan asks for on a slow link. */
     private _rowsMax;
     /** For each read in progress, whether its caller still waits. */
     private readonly _calls;
@@ -31,15 +31,21 @@ export declare class RowReader {
     private readonly _gets;
     private readonly _idleTimer;
     constructor(_servers: Servers);
-    /** The row of `key`, which is no older than anything the client has seen. */
+    /** Reads the row of `key`, which is no older than anything the client has seen. Concurrent gets share a request. */
     get(table: string, key: string, minSeq: number, timeout: number): Promise<Row | null>;
     /** Sends `gets` in requests of `mergedMax`. Those that a reply has no room for go again, with fewer others. */
     private _send;
-    /** A page that is no older than anything the client has seen, and the eras of the log that it is from. */
+    /**
+     * Reads a page that is no older than anything the client has seen. Returns it with the eras of the log that it is
+     * from.
+     */
     readPage(query: RowQuery, timeout: number, wanted?: () => boolean): Promise<[RowPage, Lineage]>;
     /** Calls `ask` with one connection after another, until it has a result or a permanent error. */
     read<T>(feature: string, timeout: number, ask: Ask<T>, wanted?: () => boolean): Promise<T>;
-    /** The seq of a further log's job says nothing about `main`. Without a leader, reads go on, because that log does. */
+    /**
+     * Asks the leader of `main` for its newest seq, which later reads then include. The seq of a further log's job says
+     * nothing about `main`. Without a leader, reads go on, because that log does.
+     */
     private _learnNewest;
     private _retry;
     /** Replaces `_conn`, unless all callers leave first. The old one closes after its last reply. */

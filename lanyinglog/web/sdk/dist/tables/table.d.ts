@@ -54,7 +54,10 @@ export declare class Table {
     drop(options?: {
         timeout?: number;
     }): Promise<number>;
-    /** For the audit trail. It goes unrecorded if the node is too old, or the client may write only some rows. */
+    /**
+     * Tells the leader of a drop, for the audit trail. It goes unrecorded if the node is too old, or the client may write
+     * only some rows.
+     */
     private _announceDrop;
     /** Returns the row of `key`, or null. Concurrent gets share requests. */
     get(key: string, options?: ReadOptions): Promise<Row | null>;
@@ -69,6 +72,9 @@ export declare class Table {
     scan(prefix?: string, options?: ReadOptions): AsyncGenerator<Row, void, undefined>;
     /** Yields every current row whose key begins with `prefix`, and then each change. `row.deleted` marks a delete. */
     watch(prefix?: string, options?: WatchOptions): Watch;
-    /** The seq that a read must include, and its timeout. */
+    /**
+     * Checks the options of a read, and returns the seq that it must include and its timeout. For a linearizable read it
+     * asks the leader.
+     */
     private _begin;
 }

@@ -15,13 +15,19 @@ interface ReadableTable {
 export declare class RowUpdates {
     private readonly _logs;
     private readonly _timeout;
-    /** A row is here only while a call updates it. */
+    /** The queue of each row, which is here only while a call updates it. */
     private readonly _turns;
     constructor(_logs: Logs, _timeout: number);
     _noteIncrements(conditions: (Condition | Increment)[]): void;
-    /** `decide` returns the write, whose first condition must be on the row. */
+    /**
+     * Reads a row, and makes the write that `decide` returns for it. After a conflict it starts again. The write's first
+     * condition must be on the row.
+     */
     run<T>(table: ReadableTable, key: string, fixedTimeout: number | undefined, decide: (row: Row | null) => Promise<(publish: Publish) => Promise<T>>): Promise<T>;
-    /** Resolves when it is the caller's turn, or at the deadline. The caller must call the function to leave. */
+    /**
+     * Waits for the caller's turn at `row`, or until the deadline. Resolves to a function that the caller must call to
+     * leave.
+     */
     private _takeTurn;
 }
 export {};

@@ -22,7 +22,7 @@ export declare class Watch implements AsyncIterableIterator<Row> {
     private _eras;
     private _hasCaughtUp;
     private _changes;
-    /** Received and not yet returned, the next one last. */
+    /** The rows that are received and not yet returned, the next one last. */
     private _rows;
     private _rowsAreChanges;
     private _isRead;
@@ -34,7 +34,10 @@ export declare class Watch implements AsyncIterableIterator<Row> {
     [Symbol.asyncIterator](): this;
     next(): Promise<IteratorResult<Row, undefined>>;
     return(): Promise<IteratorResult<Row, undefined>>;
-    /** Takes one step, which may add no rows. */
+    /**
+     * Reads the next page or the next changes into `_rows`, which may stay empty. After a trim or a restore it starts
+     * again.
+     */
     private _fill;
     private _readPage;
     private _readChanges;
