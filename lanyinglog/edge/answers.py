@@ -18,7 +18,9 @@ FILTERS_LISTED_MAX = 100
 
 
 class ProcessAnswers:
-    """Until `serve` is called, the process is waiting for its feed, and has no clients."""
+    """Answers the monitor's questions about one process of an edge: its figures, clients, presence and metrics. Until
+    `serve` is called, the process is waiting for its feed, and has no clients.
+    """
 
     def __init__(self, number: int, *, has_metrics: bool) -> None:
         self._number = number

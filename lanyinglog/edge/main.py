@@ -31,7 +31,7 @@ def check_files(config: EdgeConfig) -> None:
 
 
 def run(config: EdgeConfig) -> int:
-    """Returns the exit code. Raises `ConfigError` if a port is in use."""
+    """Runs the edge until it is told to stop, and returns the exit code. Raises `ConfigError` if a port is in use."""
     configure_logging(config.log_format)
     with ExitStack() as stack:
         sockets = bind_ports(config.shared_ports, config.processes, stack)
@@ -42,7 +42,9 @@ def run(config: EdgeConfig) -> int:
 
 
 async def _run_monitored(config: EdgeConfig, sockets: Sequence[Sockets], metrics: Sockets, stop: trio.Event) -> None:
-    """The reports and the metrics port begin before the edge has its feed, and last as long as it serves."""
+    """Runs the edge until ``stop`` is set, together with its reports to the nodes and its metrics port. The reports and
+    the metrics port begin before the edge has its feed, and last as long as it serves.
+    """
     edge: process.EdgeProcess | EdgeSupervisor
     if config.processes == 1:
         edge = process.EdgeProcess(config, sockets[0])

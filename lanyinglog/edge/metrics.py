@@ -30,7 +30,9 @@ from lanyinglog.session.context import ServerContext
 
 
 def pages(monitor: EdgeMonitor, stop: trio.Event, *, is_parent: bool) -> Pages:
-    """``stop`` is set when the edge begins to drain."""
+    """Returns the handlers of an edge's ``/metrics``, ``/live`` and ``/ready``. ``stop`` is set when the edge begins to
+    drain.
+    """
 
     async def metrics() -> Response:
         results = await monitor.ask_all("metrics")
@@ -50,7 +52,7 @@ def pages(monitor: EdgeMonitor, stop: trio.Event, *, is_parent: bool) -> Pages:
 def render_process(
     number: int, context: ServerContext | None, mqtt: MqttListener | None, stuck: Sequence[StuckRow] = ()
 ) -> Rendered:
-    """The series of one process, which has a ``context`` once it serves."""
+    """Renders the metrics of one process of the edge, which has a ``context`` once it serves."""
     is_ready = context is not None and probes.why_not_ready(context.status().replica) is None
     text = "1 if the process has its feed and reaches the leader."
     metrics = [gauge("edge_serving", text, is_ready), stuck_metric(stuck), *of_this_process()]

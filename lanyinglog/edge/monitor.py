@@ -38,7 +38,7 @@ class Callee(Protocol):
 
 
 class WatchedProcess(Protocol):
-    """``channel`` is None while the process does not run."""
+    """A process of an edge, as the monitor sees it. ``channel`` is None while the process does not run."""
 
     @property
     def number(self) -> int: ...
@@ -55,7 +55,7 @@ class WatchedProcess(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class OnlyProcess:
-    """This process, if the edge has no other."""
+    """The `WatchedProcess` for an edge that has no other process than this one. It calls its own handlers."""
 
     handlers: ChildHandlers
     number: int = 1
@@ -94,12 +94,16 @@ class EdgeMonitor:
         return self._certificate_ends
 
     async def ask_all(self, name: str, **arguments: object) -> dict[int, Any]:
-        """The result of each process by its number, or else `Unavailable` with the reason."""
+        """Calls ``name`` in every process, and returns each one's result by its number, or else `Unavailable` with the
+        reason.
+        """
         results = await gather(*(partial(_ask, process, name, arguments) for process in self.processes))
         return {process.number: result for process, result in zip(self.processes, results, strict=True)}
 
     async def report(self) -> dict[str, Any]:
-        """The fields of `wire.monitoring.EDGE_REPORT`."""
+        """Combines the figures of all processes into the edge's report, with the fields of
+        `wire.monitoring.EDGE_REPORT`.
+        """
         config, results = self._config, await self.ask_all("figures")
         figures = [one for one in results.values() if not isinstance(one, Unavailable)]
         serving = [one for one in figures if one["problem"] is None]
@@ -129,7 +133,9 @@ class EdgeMonitor:
         }
 
     async def answer(self, name: str, arguments: Mapping[str, Any]) -> Page:
-        """The page that a node has asked for. Its ``problem`` names a process that could not be asked."""
+        """Answers a node's question ``name`` with a page from the edge's processes. The page's ``problem`` names a
+        process that could not be asked.
+        """
         if name in ("clients", "mqtt_refusals"):
             return await self._page_of(name, arguments["after"])
         if name != "present":
@@ -153,7 +159,7 @@ class EdgeMonitor:
 
 
 def _clients_max(config: EdgeConfig) -> int:
-    """What one process can take. Children have the same limit on open files as their parent."""
+    """The most clients that one process can take. Children have the same limit on open files as their parent."""
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     most = config.limits.connections_max
     return most if files == resource.RLIM_INFINITY else min(most, files)

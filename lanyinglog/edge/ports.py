@@ -23,7 +23,9 @@ Sockets = Mapping[str, Sequence[socket.socket]]
 
 
 def bind_ports(ports: Mapping[str, Address], processes: int, stack: ExitStack) -> list[Sockets]:
-    """The sockets of each process, which ``stack`` closes. Raises `ConfigError` if a port can't be had."""
+    """Binds ``ports``, and returns the sockets for each process, which ``stack`` closes. Raises `ConfigError` if a port
+    can't be had.
+    """
     sockets: list[dict[str, list[socket.socket]]] = [{key: [] for key in ports} for _ in range(processes)]
     for key, address in ports.items():
         try:

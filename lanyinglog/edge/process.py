@@ -53,7 +53,9 @@ log = structlog.get_logger()
 
 
 class EdgeProcess:
-    """Serves at ``sockets``. A child of the supervisor has a ``number``, and takes its feeds from ``relay``."""
+    """One process of an edge, which serves clients at ``sockets``. A child of the supervisor has a ``number``, and
+    takes its feeds from ``relay``.
+    """
 
     def __init__(
         self, config: EdgeConfig, sockets: Sockets, *, number: int | None = None, relay: Path | None = None

@@ -30,7 +30,9 @@ CHANGE_S = 0.2
 
 
 class EdgeReporter:
-    """``nodes`` returns the client addresses of the nodes that are known."""
+    """Reports an edge to every node, and answers the nodes' questions. ``nodes`` returns the client addresses of the
+    nodes that are known.
+    """
 
     def __init__(
         self, monitor: EdgeMonitor, nodes: Callable[[], Sequence[Address]], credentials: PeerCredentials
@@ -43,7 +45,9 @@ class EdgeReporter:
         self._report: dict[str, Any] | None = None
 
     async def run(self, stop: trio.Event) -> None:
-        """Runs until cancelled. If ``stop`` is set by then, it tells the nodes that the edge has stopped on purpose."""
+        """Reports to each known node until cancelled. If ``stop`` is set by then, it tells the nodes that the edge has
+        stopped on purpose.
+        """
         tasks: dict[Address, trio.CancelScope] = {}
         try:
             async with trio.open_nursery() as nursery:

@@ -61,7 +61,9 @@ class EdgeConfig(PortSettings):
 
     @property
     def metrics_ports(self) -> dict[str, Address]:
-        """Only the main process serves these."""
+        """The addresses of the metrics ports that are on, by the key of their setting. Only the main process serves
+        these.
+        """
         return self.addresses(METRICS_KEYS)
 
     def bound_to(self, ports: Mapping[str, Any]) -> EdgeConfig:

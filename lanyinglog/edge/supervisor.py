@@ -71,7 +71,7 @@ class EdgeSupervisor:
         self._is_ready = False
 
     async def run(self, stop: trio.Event) -> None:
-        """Runs until ``stop`` is set and all children have exited."""
+        """Relays the feed and keeps the child processes running, until ``stop`` is set and all of them have exited."""
         config = self._config
         relay = FeedRelay(lambda: config.servers, self.credentials)
         with _socket_directory() as directory:
@@ -111,7 +111,7 @@ class EdgeSupervisor:
                 await stop.wait()
 
     async def _run_once(self, child: Child, relay: Path, stop: trio.Event) -> str:
-        """Starts the child, and returns how it has ended."""
+        """Starts the child, waits until it exits, freezes or is stopped, and returns how it has ended."""
         listeners = {key: [one.fileno() for one in found] for key, found in child.sockets.items()}
         start = partial(ChildProcess, _PROGRAM, pass_fds=[one for found in listeners.values() for one in found])
         try:
@@ -137,7 +137,10 @@ class EdgeSupervisor:
 
 
 def _socket_directory() -> AbstractContextManager[str]:
-    """A private directory. If nothing is writable, it is a name in Linux's abstract namespace, which needs no disk."""
+    """Returns a context manager for a private temporary directory for the relay's socket.
+
+    If nothing is writable, it is a name in Linux's abstract namespace, which needs no disk.
+    """
     try:
         where = None if len(os.fsencode(tempfile.gettempdir())) <= TEMP_PATH_BYTES_MAX else "/tmp"
         return tempfile.TemporaryDirectory(prefix="lanyinglog-edge-", dir=where)

@@ -17,7 +17,9 @@ CAUSE_CHARACTERS_MAX = 300
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """Without ``keep_s``, everything is kept."""
+    """How often an archiver stores entries and bases, and how long it keeps them. Without ``keep_s``, everything is
+    kept.
+    """
 
     every_s: float
     base_every_s: float
@@ -25,7 +27,7 @@ class Schedule:
 
     @property
     def report_s(self) -> float:
-        """Between two reports, and between two stored confirmations."""
+        """The seconds between two reports, and between two stored confirmations."""
         return min(60.0, 12 * self.every_s)
 
     @property
@@ -37,12 +39,15 @@ class Schedule:
         return 2 * (self.report_s + self.every_s)
 
     def task_s_max(self, task: str) -> float:
-        """A task may take as long as there is between two runs. Its end is known only from the next report."""
+        """How long ``task`` may fail or run before it counts as stuck.
+
+        A task may take as long as there is between two runs. Its end is known only from the next report.
+        """
         return self.report_s + (self.base_every_s if task.startswith("base") else self.prune_s)
 
     @property
     def erasure_s(self) -> float | None:
-        """How much longer than the nodes the archive has anything."""
+        """How much longer than the nodes the archive may keep any data. None if it keeps everything."""
         return None if self.keep_s is None else self.keep_s + self.base_every_s + self.prune_s
 
 
@@ -61,7 +66,7 @@ class TaskHistory:
         return replace(self, began_at=max(at, self.began_at))
 
     def waiting_s(self, now: float) -> float:
-        """For how long it has been failing or running, unless another archiver has done it meanwhile."""
+        """For how long the task has been failing or running. It is 0 if some archiver has done it meanwhile."""
         is_waiting = max(self.began_at, self.failed_at) > self.succeeded_at
         return now - max(self.began_at, self.succeeded_at) / 1e9 if is_waiting else 0.0
 
@@ -74,7 +79,9 @@ class TaskHistory:
 
 @dataclass(frozen=True, slots=True)
 class ArchiveReport:
-    """``times`` says up to when each log can be restored, in ns. For the logs ``without_base``, it says since when they
+    """The state of an archive, as its archivers report it.
+
+    ``times`` says up to when each log can be restored, in ns. For the logs ``without_base``, it says since when they
     have waited for one. An archive that only ``--once`` writes to is not ``continuous``.
 
     ``tasks`` are named ``pruning``, ``entries of LOG``, ``base of LOG`` and so on. Archivers of 0.4.0 report none.
@@ -95,14 +102,16 @@ class ArchiveReport:
         return max(0.0, now - min(self.times.values()) / 1e9)
 
     def stuck(self, now: float) -> dict[str, float]:
-        """The stuck tasks, with their seconds. While the archive lags, this report may be old."""
+        """The tasks that have failed or run for too long, each with its seconds. It is empty while the archive lags,
+        because this report may then be old.
+        """
         if not self.continuous or self.lag_s(now) > self.schedule.lag_s_max:
             return {}
         waiting = {name: task.waiting_s(now) for name, task in self.tasks.items()}
         return {name: seconds for name, seconds in waiting.items() if seconds > self.schedule.task_s_max(name)}
 
     def after(self, earlier: ArchiveReport | None) -> ArchiveReport:
-        """This report, with what an ``earlier`` one knows better. That may be from another archiver."""
+        """Returns this report merged with what an ``earlier`` one knows better. That may be from another archiver."""
         if earlier is None:
             return self
         shared = self.times.keys() & earlier.times.keys()
@@ -127,7 +136,7 @@ class ArchiveReport:
 
     @classmethod
     def decode(cls, value: bytes) -> ArchiveReport | None:
-        """None for a row that no archiver wrote."""
+        """Reads a report from the value of its row. Returns None for a row that no archiver wrote."""
         try:
             row = json.loads(value)
             every_s, base_every_s, keep_s = (row["schedule"][one.name] for one in fields(Schedule))

@@ -24,7 +24,9 @@ _LEFT_OUT_SHARES = (0, 1 / 16, 1 / 2)
 
 
 class RangeChecksum(NamedTuple):
-    """A node has the committed entries ``first_index`` to ``commit``. ``checksum`` is that of the requested range, or 0
+    """A node's answer about a range of its log's entries.
+
+    A node has the committed entries ``first_index`` to ``commit``. ``checksum`` is that of the requested range, or 0
     if the node can't read it. ``seq`` is that of the first message in the range or after it.
     """
 

@@ -30,7 +30,7 @@ _WINDOW_LOG = 26  # 64 MiB, the largest body
 
 
 class _Compressors(threading.local):
-    """Each thread has its own compressor, which can serve one thread only and has tables of a megabyte."""
+    """Holds a zstd compressor for each thread, because one can serve one thread only, and has tables of a megabyte."""
 
     def __init__(self) -> None:
         self.zstd = zstandard.ZstdCompressor(level=1, write_content_size=True)
@@ -65,7 +65,7 @@ def compress_to_fit(body: bytes, bytes_max: int) -> bytes:
 
 
 def decompress(codec: int, body: bytes, decoded_bytes: int) -> bytes:
-    """The inverse of `compress`. Never allocates more than ``decoded_bytes``.
+    """Decompresses ``body`` with ``codec``. It never allocates more than ``decoded_bytes``.
 
     Raises `BadBatch` if the body is corrupt, the result has another length, or the codec is unknown.
     """

@@ -55,7 +55,9 @@ def _text_of(value: object) -> str:
 
 
 def _json_value(value: object) -> object:
-    """Converts what JSON lacks. An Enum that is also a date counts as that."""
+    """Converts a decimal, UUID, date, time or model, which JSON lacks, to what it has. An Enum that is also a date
+    counts as a date.
+    """
     try:
         return ordinary_text(value)
     except (TypeError, ValueError):
@@ -85,7 +87,7 @@ JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=
 
 
 def encode_message_key(key: MessageKey) -> bytes:
-    """Raises `TypeError` unless ``key`` is bytes or text."""
+    """Returns a message's ``key`` as bytes. Raises `TypeError` unless it is bytes or text."""
     if isinstance(key, bytes | bytearray | memoryview):
         return bytes(key)
     if not isinstance(key, str):
@@ -94,7 +96,7 @@ def encode_message_key(key: MessageKey) -> bytes:
 
 
 def as_text(payload: bytes, seq: int) -> str:
-    """Raises `ValueError` unless the ``payload`` of message ``seq`` is UTF-8."""
+    """Decodes the ``payload`` of message ``seq`` as UTF-8. Raises `ValueError` if it is not."""
     try:
         return payload.decode()
     except UnicodeDecodeError as error:
@@ -102,8 +104,9 @@ def as_text(payload: bytes, seq: int) -> str:
 
 
 def as_json(payload: bytes, seq: int, kind: Any = None) -> Any:
-    """Raises `ValueError` unless the ``payload`` of message ``seq`` is JSON, whatever its content type, and a valid
-    ``kind`` if that is given.
+    """Parses the ``payload`` of message ``seq`` as JSON, whatever its content type, and as a ``kind`` if that is given.
+
+    Raises `ValueError` if it is no JSON, or no valid ``kind``.
     """
     if kind is not None:
         return _as_model(payload, seq, kind)

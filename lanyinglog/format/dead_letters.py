@@ -31,7 +31,8 @@ _JOINED_IDS = re.compile(r"\*(?:(?:[.:,]|, )\*)+")
 
 
 def pattern_of(reason: str) -> str:
-    """What the reasons of one cause have in common: ``order 4711 lacks vat`` becomes ``order * lacks vat``.
+    """Masks the ids in ``reason``, so that the reasons of one cause are equal: ``order 4711 lacks vat`` becomes ``order
+    * lacks vat``.
 
     Email addresses and words with a digit are taken for ids, except an exception's name and a status such as
     ``HTTP 503``. Quotes make no id, because ``KeyError: 'vat'`` and ``KeyError: 'iban'`` have different causes.

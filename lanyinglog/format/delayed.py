@@ -35,7 +35,10 @@ def with_log(id: str, log: str) -> str:
 
 
 def split_delayed_id(text: str) -> tuple[str, str]:
-    """The inverse of `with_log`: the id within the log, and the log. Raises `BadRequest`."""
+    """Splits a delayed message's id, as clients show it, into the id within its log, and that log.
+
+    Raises `BadRequest`.
+    """
     log, _, id = check_delayed_id(text).rpartition(":")
     return id, log or MAIN
 

@@ -56,7 +56,7 @@ WHY: Mapping[str, tuple[JobState, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class JobStatus:
-    """One message in one consumer group. Times are in ns since the epoch.
+    """Where one message stands in one consumer group, and why. Times are in ns since the epoch.
 
     A field is None if it does not apply, if the leader does not know it, or if the caller may not see it.
     """
@@ -95,7 +95,7 @@ class JobStatus:
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> Self:
-        """The reverse of `as_dict`."""
+        """Builds a status from its fields as JSON, as `as_dict` gives them."""
         known = {name: row[name] for name in _STATUS_FIELDS if name in row}
         return cls(**known | {"state": JobState(row["state"])})
 
@@ -127,7 +127,7 @@ class Fate:
 
 @dataclass(frozen=True, slots=True)
 class Fates:
-    """The result of `Client.fates`."""
+    """The fates of the messages that a search has found. It is the result of `Client.fates`."""
 
     messages: list[Fate]
     """The newest first."""
@@ -139,7 +139,7 @@ class Fates:
 
 @dataclass(frozen=True, slots=True)
 class JobPage:
-    """The result of `Client.group_jobs`."""
+    """A page of a consumer group's messages, each with its status. It is the result of `Client.group_jobs`."""
 
     jobs: list[JobStatus]
     """Sorted by seq."""

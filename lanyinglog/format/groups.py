@@ -211,7 +211,7 @@ def new_mqtt_worker_id(incarnation: int) -> str:
 
 
 def incarnation_of_worker(id: str) -> int | None:
-    """The reverse of `new_mqtt_worker_id`. None for other workers."""
+    """The MQTT incarnation in an id from `new_mqtt_worker_id`. None for other workers."""
     found = re.match(r"mqtt-([0-9a-f]{16})-", id)
     if found is None:
         return None

@@ -47,7 +47,10 @@ class Increment(NamedTuple):
 
     @property
     def placeholder(self) -> bytes:
-        """No sum is longer. It has the amount, because an idempotency key identifies a batch by its messages."""
+        """The value that the increment's put has until the leader replaces it with the sum.
+
+        No sum is longer. It has the amount, because an idempotency key identifies a batch by its messages.
+        """
         return b"increment %-10d" % self.by
 
     def as_put(self) -> Change:

@@ -19,7 +19,10 @@ Located = tuple[str, Parsed]
 
 
 class JsonFile:
-    """Turns lines into messages. Raises `BadBatch`, in which ``as_payload`` is the way to publish a line as it is."""
+    """Parses the lines of a file as messages: one JSON object on each line, or one array of them.
+
+    It raises `BadBatch`, in which ``as_payload`` is the way to publish a line as it is.
+    """
 
     def __init__(self, as_payload: str) -> None:
         self._as_payload = as_payload
@@ -28,7 +31,9 @@ class JsonFile:
         self._array = bytearray()
 
     def feed(self, lines: Iterable[bytes]) -> Iterator[Located]:
-        """The messages that ``lines`` complete."""
+        """Takes the next ``lines``, and yields the message on each, with its place. The lines of an array are kept
+        until `end`.
+        """
         for line in lines:
             self._number += 1
             if self._is_array is None and not is_blank(line):
@@ -43,7 +48,7 @@ class JsonFile:
                 yield f"line {self._number}", from_line(line, self._number, as_payload=self._as_payload)
 
     def end(self) -> list[Located]:
-        """The messages of an array, at the end of the file."""
+        """Returns the messages of a file that is one array, or none for any other. Call it at the end of the file."""
         if not self._is_array:
             return []
         try:

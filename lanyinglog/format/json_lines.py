@@ -67,8 +67,11 @@ def to_line(message: Message) -> bytes:
 
 
 def to_parts(message: Message, key: Value | None, payload: Value, *, start: bytes = b"{") -> Iterator[bytes]:
-    """`to_line` without its newline, for a ``message`` with this ``key`` and ``payload``, which may be many MiB. It
-    begins with ``start`` in place of the brace."""
+    """Yields the JSON of ``message`` in chunks, as `to_line` has it without its newline.
+
+    The message has this ``key`` and ``payload``, which may be many MiB. The JSON begins with ``start`` in place of the
+    brace.
+    """
     row = {"seq": message.seq, "timestamp": message.timestamp, "time": utc_time(message.timestamp)}
     log = {} if message.log == MAIN else {"log": message.log}
     yield start + dumps(row | {"topic": message.topic} | log)[1:-1]
@@ -104,7 +107,7 @@ def _is_text(value: bytes | memoryview) -> bool:
 
 
 def dumps(value: object) -> bytes:
-    """JSON on one line, also for readers that use `str.splitlines`, as requests and httpx do."""
+    """Encodes ``value`` as JSON on one line, also for readers that use `str.splitlines`, as requests and httpx do."""
     text = json.dumps(value, ensure_ascii=False)
     if not text.isascii():
         text = text.replace("\x85", "\\u0085").replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")
@@ -124,7 +127,9 @@ def _second(seconds: int) -> str:
 
 
 def text_or_base64(name: str, value: bytes | None) -> dict[str, str | None]:
-    """The member ``name`` if ``value`` is UTF-8, and otherwise ``name_b64``."""
+    """Returns ``value`` as a field for JSON: as text under ``name`` if it is UTF-8, and otherwise as base64 under
+    ``name_b64``.
+    """
     if value is None:
         return {name: None}
     try:
@@ -134,12 +139,14 @@ def text_or_base64(name: str, value: bytes | None) -> dict[str, str | None]:
 
 
 class ForeignObject(ValueError):
-    """An object without a payload that has other fields. Most likely it is meant to be the payload."""
+    """Says that a JSON object has unknown fields and no payload. Most likely it is meant to be the payload."""
 
 
 def from_line(line: bytes, number: int, *, as_payload: str = "make it the value of payload") -> Parsed:
-    """The message on line ``number``. `BadBatch` says what is wrong with it. ``as_payload`` is the caller's way to
-    publish a line as it is."""
+    """Parses ``line``, which is line ``number``, as a message in JSON. `BadBatch` says what is wrong with it.
+
+    ``as_payload`` is the caller's way to publish a line as it is.
+    """
     try:
         # json would take a first line in UTF-16, and then no other, because lines end with one byte
         return from_row(_line_value(decode(line)))
@@ -166,7 +173,7 @@ def _line_value(text: str) -> object:
 
 
 def from_row(row: object) -> Parsed:
-    """The message that is ``row`` in JSON. `ValueError` says what is wrong with it."""
+    """Builds a message to publish from the parsed JSON object ``row``. `ValueError` says what is wrong with it."""
     if not isinstance(row, dict):
         raise ValueError("it is not a JSON object")
     if not row.keys() <= _KNOWN:  # ignoring a field would silently lose data
@@ -208,7 +215,9 @@ def _headers_field(row: Mapping[str, Any]) -> Mapping[str, str]:
 
 
 def bytes_field(row: Mapping[str, Any], name: str) -> bytes | None:
-    """The inverse of `text_or_base64`. Raises `ValueError`."""
+    """Returns the bytes in the field ``name`` of ``row``, or in ``name_b64`` as base64, or None without either. Raises
+    `ValueError`.
+    """
     coded, text = row.get(f"{name}_b64"), row.get(name)
     if coded is not None and text is not None:
         raise ValueError(f"it has both {name} and {name}_b64")
@@ -228,7 +237,7 @@ def bytes_field(row: Mapping[str, Any], name: str) -> bytes | None:
 
 
 def _as_string(value: object) -> str:
-    """How to send ``value`` as text."""
+    """The advice for an error about how to send ``value`` as text."""
     if isinstance(value, dict | list):
         return "serialise the JSON first, as JSON.stringify or json.dumps does"
     return "put the value in quotes"
@@ -243,7 +252,9 @@ def row_fields(row: Row) -> dict[str, Any]:
 
 
 def change_from_line(table: str, line: bytes, number: int) -> Change:
-    """The put of the row that `row_fields` has made line ``number`` of. `BadBatch` says what is wrong with it."""
+    """Parses ``line``, a row in the JSON of `row_fields`, as a put to ``table``. `BadBatch` names the line's ``number``
+    and its fault.
+    """
     try:
         row = _line_value(decode(line))
         if not isinstance(row, dict):

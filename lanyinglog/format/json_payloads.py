@@ -21,7 +21,9 @@ class _Spelt:
 
 
 def parse_number(text: str) -> object:
-    """The ``parse_float`` of JSON that is passed to `encode`."""
+    """Parses a JSON number as a float, or keeps its text if a float would change its spelling. It is the
+    ``parse_float`` of JSON that is passed to `encode`.
+    """
     return value if repr(value := float(text)) == text else _Spelt(text)
 
 

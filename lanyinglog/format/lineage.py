@@ -59,7 +59,7 @@ def shared_with(known: Lineage | None, reported: Lineage) -> int | None:
 
 
 def continues(one: Sequence[Era], other: Sequence[Era]) -> bool:
-    """Whether ``other`` was restored from a backup of ``one``, while that was in its present era."""
+    """Whether the history ``other`` was restored from a backup of ``original``, while that was in its present era."""
     return bool(one) and one[-1].id in {era.id for era in other[:-1]}
 
 

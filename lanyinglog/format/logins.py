@@ -36,7 +36,7 @@ def is_token(password: bytes) -> bool:
 
 
 def encode_password(password: str) -> bytes:
-    """The bytes that a device sends. Raises `BadRequest` unless a login can have them."""
+    """Returns ``password`` as the bytes that a device sends. Raises `BadRequest` unless a login can have them."""
     try:
         encoded = password.encode()
     except UnicodeEncodeError:
@@ -51,7 +51,9 @@ def encode_password(password: str) -> bytes:
 
 
 class MosquittoHash(NamedTuple):
-    """``costs`` are the rounds of ``pbkdf2``, or the KiB, rounds and lanes of ``argon2id``. ``sha512`` has none."""
+    """A password's hash from Mosquitto's password file. ``costs`` are the rounds of ``pbkdf2``, or the KiB, rounds and
+    lanes of ``argon2id``. ``sha512`` has none.
+    """
 
     algorithm: str
     costs: tuple[int, ...]
@@ -60,7 +62,7 @@ class MosquittoHash(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> MosquittoHash:
-        """Raises `BadRequest`."""
+        """Parses a hash as ``mosquitto_passwd`` writes it. Raises `BadRequest`."""
         for algorithm, form in _FORMS.items():
             if (found := form.fullmatch(text)) and 1 not in (len(found["salt"]) % 4, len(found["digest"]) % 4):
                 *costs, salt, digest = found.groups()

@@ -111,9 +111,10 @@ class LogPosition(NamedTuple):
 
 
 class Acknowledged(NamedTuple):
-    """Everything up to the seq ``through`` is acknowledged or not for the session, except the seqs in ``missing``.
+    """What an MQTT client has acknowledged in one log, beyond its session's position.
 
-    ``log`` and ``era`` are as in `LogPosition`, or "" and 0 for ``main``. ``missing`` is from `pack_seqs`.
+    Everything up to the seq ``through`` is acknowledged or not for the session, except the seqs in ``missing``. ``log``
+    and ``era`` are as in `LogPosition`, or "" and 0 for ``main``. ``missing`` is from `pack_seqs`.
     """
 
     log: str = ""
@@ -123,7 +124,7 @@ class Acknowledged(NamedTuple):
 
 
 def pack_seqs(seqs: Sequence[int]) -> bytes:
-    """Takes a fifth of the memory of a tuple."""
+    """Packs ``seqs`` into 8 bytes each, which takes a fifth of the memory of a tuple."""
     return struct.pack(f"<{len(seqs)}Q", *seqs)
 
 
@@ -165,7 +166,9 @@ class StoredSession(NamedTuple):
     """For the logs in which the client has acknowledged messages beyond the position."""
 
     def to_encode(self) -> tuple[Any, ...]:
-        """Its fields. Earlier releases don't know the last."""
+        """The session's fields as a tuple to encode. The last, ``acknowledged``, is left out if it is empty, because
+        earlier releases don't know it.
+        """
         return self if self.acknowledged else self[:-1]
 
     @classmethod

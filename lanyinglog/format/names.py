@@ -33,7 +33,7 @@ def checked_name(whose: str, name: object, *, is_aliased: bool = False) -> str:
 
 
 def ascii_alias(category: str) -> str:
-    """How a user's preferences store ``category``.
+    """Returns the ASCII name under which a user's preferences store ``category``: itself, or its base64 after a prefix.
 
     Releases that know only ASCII names take a profile with any other for malformed, and replace it with an empty one.
     """
@@ -43,7 +43,7 @@ def ascii_alias(category: str) -> str:
 
 
 def from_alias(stored: str) -> str:
-    """The reverse of `ascii_alias`. Any other name stays as it is."""
+    """Returns the category that `ascii_alias` has made the name ``stored`` of. Any other name stays as it is."""
     if not stored.startswith(_ALIAS_PREFIX):
         return stored
     try:

@@ -115,7 +115,9 @@ class Notification:
         self._check_sizes()
 
     def _check_text(self) -> None:
-        """It has a title, a template, or is silent."""
+        """Raises `BadRequest` unless the notification has a title, has a template, or is silent. It also normalises
+        those fields.
+        """
         if self.silent is None:  # absent from JSON, as the title may be
             object.__setattr__(self, "silent", False)
         if self.title is None and (self.silent or self.template is not None):
@@ -203,7 +205,7 @@ class Notification:
         return self.wake_after
 
     def to_json(self) -> dict[str, Any]:
-        """The fields that are set."""
+        """The fields that are set, as a dict for JSON."""
         found = {name: value for name, value in zip(FIELDS, _values_of(self), strict=True) if value is not None}
         if not self.silent:
             del found["silent"]
@@ -212,7 +214,8 @@ class Notification:
         return found
 
     def to_message_json(self) -> dict[str, Any]:
-        """`to_json`, in a form that a pusher of 0.2.0 refuses if it would ignore a field.
+        """The fields for the notification's message: those of `to_json`, in a form that a pusher of 0.2.0 refuses if it
+        would ignore one.
 
         Nodes keep such a notification from that pusher (`push.older_pushers`), but not if they are as old as it is.
         """
@@ -223,7 +226,8 @@ class Notification:
 
     @classmethod
     def from_json(cls, value: object, *, strict: bool = False) -> Self:
-        """The reverse of `to_json` and `to_message_json`. Unknown fields are ignored, unless ``strict``.
+        """Builds a notification from the JSON of `to_json` or `to_message_json`. Unknown fields are ignored, unless
+        ``strict``.
 
         Raises `BadRequest`.
         """
@@ -316,7 +320,9 @@ def check_id(id: object) -> str:
 
 
 def check_ids(ids: Collection[str]) -> None:
-    """`check_id` for the hundreds of ids in a user's rows, in a fifth of the time."""
+    """Raises `BadRequest` unless all ``ids`` have the form of a notification's id. For the hundreds in a user's rows,
+    it takes a fifth of the time of `check_id`.
+    """
     if ids and not (set(map(len, ids)) == {16} and _HEX.fullmatch("".join(ids))):
         raise BadRequest("a notification's id has 16 hexadecimal digits in lower case")
 
@@ -392,7 +398,9 @@ def _check_overrides(overrides: object) -> None:
 
 
 def _check_providers(names: object) -> None:
-    """An empty list is refused, because it could mean all as well as none."""
+    """Raises `BadRequest` unless ``names`` is a list of providers' names. An empty list is refused, because it could
+    mean all as well as none.
+    """
     listed = names if isinstance(names, list | tuple) else ()
     if not listed or not all(isinstance(name, str) and _PROVIDER.fullmatch(name) for name in listed):
         raise BadRequest(f"providers must be a list of one or more names, like ['seller-ios'], not {names!r:.99}")
@@ -403,7 +411,9 @@ def _is_number(value: object) -> bool:
 
 
 def _check_url(url: str) -> None:
-    """Pages put the URL into links, so it must not be a script. Browsers would skip spaces in its scheme."""
+    """Raises `BadRequest` if ``url`` is empty, has spaces or control characters, or is a script. Pages put the URL into
+    links, so it must not be a script. Browsers would skip spaces in its scheme.
+    """
     if not url or _SPACE_OR_CONTROL.search(url):
         raise BadRequest(f"a notification's url must not be empty, or have spaces or control characters: {url!r:.99}")
     scheme = _URL_SCHEME.match(url)

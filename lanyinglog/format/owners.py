@@ -34,7 +34,7 @@ def is_owner(name: str) -> bool:
 
 
 def key_and_user(owner: str, keys: Container[str] = ()) -> tuple[str, str]:
-    """The reverse of `token_owner`. Anonymous clients have the key `ANYONE`, and no user.
+    """Splits ``owner`` into the names of its key and its user. Anonymous clients have the key `ANYONE`, and no user.
 
     Both names may contain colons. The key is the longest of ``keys`` that fits, or else ends at the first colon.
     """
@@ -66,7 +66,10 @@ BACKEND = Creator()
 
 
 class SharedLimit(NamedTuple):
-    """``most`` of ``unit`` for all clients together. Users must leave ``reserve_percent`` of it to backends."""
+    """A limit of ``most`` of ``unit`` for all clients together.
+
+    Users must leave ``reserve_percent`` of it to backends.
+    """
 
     most: int
     unit: str

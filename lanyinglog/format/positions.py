@@ -27,7 +27,7 @@ def names_logs(text: str) -> bool:
 
 
 def parse_positions(text: str, *, seq_min: int = 1) -> dict[str, tuple[int, Lineage]]:
-    """Each log's seq and partial lineage. Raises `BadRequest`.
+    """Parses a position in one or more logs into each log's seq and partial lineage. Raises `BadRequest`.
 
     ``seq_min`` is 1 where a position is the next seq to read, and 0 where it is the last that was read.
     """
@@ -50,7 +50,9 @@ def parse_positions(text: str, *, seq_min: int = 1) -> dict[str, tuple[int, Line
 
 
 def format_positions(positions: Mapping[str, str]) -> str:
-    """Joins each log's ``SEQ@ERA`` or ``SEQ``."""
+    """Joins each log's ``SEQ@ERA`` or ``SEQ`` into one position, such as ``main:16,quotes:7``. One in ``main`` alone
+    has no name.
+    """
     if len(positions) == 1 and _MAIN in positions:
         return positions[_MAIN]
     return ",".join(f"{log}:{positions[log]}" for log in sorted(positions, key=lambda log: (log != _MAIN, log)))

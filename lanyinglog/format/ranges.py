@@ -149,7 +149,7 @@ class RangeSet:
 
     @classmethod
     def of_flat(cls, numbers: object) -> RangeSet:
-        """The inverse of `flat`. Raises `ValueError` for invalid input."""
+        """Builds a set from the delta-encoded list that `flat` returns. Raises `ValueError` for invalid input."""
         if type(numbers) is not list or len(numbers) % 2:
             raise ValueError("ranges must be a list of pairs")
         result = cls()

@@ -69,7 +69,9 @@ def check_user(name: str) -> str:
 
 
 def user_list(users: str | Iterable[str]) -> Iterable[str]:
-    """One name or several, as several. Raises `TypeError` for a dict, whose values would be ignored."""
+    """Returns ``users``, which is one name or several, as an iterable of names. Raises `TypeError` for a dict, whose
+    values would be ignored.
+    """
     if isinstance(users, bytes | Mapping) or not isinstance(users, Iterable):
         raise TypeError(f"users must be a name like 'anna', or a list of names, not {users!r:.99}")
     if is_data_frame(users):
@@ -86,12 +88,12 @@ def check_role(role: str) -> str:
 
 # ---------------------------------------------------------------------------------------------------------------- rows
 def user_prefix(user: str) -> str:
-    """Begins the keys of the rooms of ``user``."""
+    """The prefix of the keys of the rows that list the rooms of ``user``."""
     return f"user:{len(user)}:{user}:"
 
 
 def room_prefix(room: str) -> str:
-    """Begins the keys of the members of ``room``."""
+    """The prefix of the keys of the rows that list the members of ``room``."""
     return f"{BY_ROOM}{len(room)}:{room}:"
 
 
@@ -102,7 +104,7 @@ class MembershipKey(NamedTuple):
 
     @classmethod
     def parse(cls, key: bytes) -> MembershipKey | None:
-        """None if ``key`` is not that of a membership."""
+        """Parses a row's ``key`` into its room and user. Returns None if it is not that of a membership."""
         if (found := _KEY.fullmatch(key.decode(errors="replace"))) is None:
             return None
         length, names = int(found[2]), found[3]
@@ -127,12 +129,12 @@ def addition(room: str, user: str, role: str = "") -> list[tables.Change]:
 
 
 def removal(room: str, user: str) -> list[tables.Change]:
-    """The reverse of `addition`."""
+    """The messages that end the membership of ``user`` in ``room``, by deleting its two rows."""
     return [tables.delete(ROOMS_TABLE, key) for key in _keys(room, user)]
 
 
 def membership_keys(room: str, user: str) -> tuple[str, str]:
-    """The keys of the two rows. It does not check the names."""
+    """The keys of a membership's two rows, by user and by room. It does not check the names."""
     return user_prefix(user) + room, room_prefix(room) + user
 
 
@@ -154,7 +156,9 @@ class RoomRight(NamedTuple):
 
     @classmethod
     def parse(cls, kind: str, right: str) -> RoomRight | None:
-        """None if ``right`` has no placeholder. Raises `BadRequest` for a misplaced one."""
+        """Splits ``right`` at its placeholder for rooms. Returns None if it has none, and raises `BadRequest` for a
+        misplaced one.
+        """
         if ROOM not in right:
             return None
         found = _PLACEHOLDER.fullmatch(right)
@@ -168,7 +172,9 @@ class RoomRight(NamedTuple):
         return cls(kind, before, found[2], found[3] or "")
 
     def token_in(self, name: str) -> str | None:
-        """What a topic, a filter or a row's key has in the place of the room."""
+        """The token of ``name``, a topic, a filter or a row's key, that stands where this right has the room. None if
+        it is too short.
+        """
         before = self.before.partition(":")[2] if self.kind.startswith("table") else self.before
         tokens, position = name.split("."), before.count(".")
         return tokens[position] if position < len(tokens) else None
@@ -188,7 +194,7 @@ def unknown_placeholder(pattern: str) -> str | None:
 
 
 def room_token(room: str) -> str:
-    """What ``{room}`` stands for in a topic or a row's key."""
+    """Escapes ``room`` as the token that ``{room}`` stands for in a topic or a row's key."""
     return topic_token(check_room(room))
 
 

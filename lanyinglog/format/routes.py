@@ -61,7 +61,7 @@ class LogRoute:
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> LogRoute:
-        """The reverse of `as_dict`. Other keys are ignored. Raises `ProtocolError`."""
+        """Builds a route from the fields that `as_dict` gives. Other keys are ignored. Raises `ProtocolError`."""
         try:
             values = {one.name: row[one.name] for one in fields(cls) if one.name in row}
             route = cls(**values | {"filters": tuple(row["filters"]), "nodes": tuple(row.get("nodes", ()))})
@@ -132,7 +132,7 @@ class Routes:
         return self._by_name.get(name)
 
     def named(self, name: str) -> tuple[LogRoute, ...]:
-        """The log ``name``, or all its parts."""
+        """The route of the log ``name``, or the routes of all its parts."""
         return tuple(route for route in self if name in (route.name, route.base_name))
 
     # ----------------------------------------------------------------------------------------------------------- topics
@@ -221,7 +221,7 @@ class AmbiguousLog(BadRequest):
 
 
 def in_words(logs: Iterable[str]) -> str:
-    """``main, quotes and inbox.0``, for messages."""
+    """Joins the names of ``logs`` for a message, as in ``main, quotes and inbox.0``."""
     *others, last = logs
     return f"{', '.join(others)} and {last}" if others else last
 

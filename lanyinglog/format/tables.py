@@ -194,7 +194,7 @@ def encode_key(key: str) -> bytes:
 
 
 def encode_prefix(prefix: str) -> bytes:
-    """Like `encode_key`, for the start of a key, which may be empty."""
+    """Returns the start of a row's key, which may be empty, as UTF-8. Raises `BadRequest` if no key can begin so."""
     if not isinstance(prefix, str):
         raise TypeError(f"a row's key must be text like 'EUR', not {prefix!r:.99}")
     try:
@@ -341,7 +341,7 @@ def select_rows(page: Page, keys: KeySet, *, after: int) -> Page:
 
 
 class KeyedMessage(NamedTuple):
-    """Message number ``at`` of the run in ``source``."""
+    """One change to a table, with its ``key``: message number ``at`` of the run in ``source``."""
 
     key: bytes
     source: Item

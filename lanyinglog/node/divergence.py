@@ -37,7 +37,10 @@ log = structlog.get_logger()
 
 
 class DivergenceCheck:
-    """Both sides of the comparison. ``own`` gives the checksums of this node, whose log is in ``directory``."""
+    """Compares this node's log with those of the other voters, and answers their requests for checksums.
+
+    ``own`` gives the checksums of this node, whose log is in ``directory``.
+    """
 
     def __init__(self, driver: Driver, network: PeerNetwork, own: AskChecksum, directory: Path) -> None:
         self._driver, self._network, self._own, self._directory = driver, network, own, directory
@@ -90,7 +93,9 @@ class DivergenceCheck:
                 due_at = trio.current_time() + pause_s
 
     async def _compare(self, peers: list[str]) -> float:
-        """Returns the time until the next comparison."""
+        """Compares this node's log with that of each of ``peers``, and records who has diverged. Returns the time until
+        the next comparison.
+        """
         node, leader = self._replica.node, self._replica.engine.leader
         pause_s = REPEAT_S
         copies = {node: self._own}

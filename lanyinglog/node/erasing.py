@@ -35,7 +35,9 @@ class Erasing:
         """The most steps that an attempt at the pass has taken, or None if no pass is under way or failing."""
 
     async def run(self) -> None:
-        """Runs for ever. Raises `OSError` if the data file could not be written."""
+        """Erases trimmed data from the files whenever the log's start has moved, for ever. Raises `OSError` if the data
+        file could not be written.
+        """
         erased_before, has_failed = 1, False
         while True:
             await trio.sleep(POLL_S)

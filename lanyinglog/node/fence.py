@@ -34,7 +34,9 @@ log = structlog.get_logger()
 
 
 class TakeoverFence:
-    """The fence of the log in ``directory``. ``by`` names the nodes that have set it, and is usually empty."""
+    """Keeps the log in ``directory`` out of Raft during a takeover. ``by`` names the nodes that have set this fence,
+    and is usually empty.
+    """
 
     def __init__(self, directory: Path, journal: Callable[[], Journal]) -> None:
         self._directory, self._journal = directory, journal
@@ -43,7 +45,11 @@ class TakeoverFence:
             _warn(node)
 
     def answer(self, sender: str, request: Frame) -> bytes:
-        """Returns the reply to a fence frame. Raises `ProtocolError`, or `OSError` if the fence can't be stored."""
+        """Sets the fence if ``request`` asks for it, and returns the reply, with the log's end and any entries asked
+        for.
+
+        Raises `ProtocolError`, or `OSError` if the fence can't be stored.
+        """
         journal, after = self._journal(), request.header.get("after")
         first, last = journal.first_index, journal.last_index
         if after is not None and (type(after) is not int or not first <= after <= last):

@@ -67,7 +67,7 @@ def has_slow_checksums() -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogSources:
-    """The parts that a report reads once the log runs."""
+    """The parts of a node that its health report reads once the log runs."""
 
     driver: Driver
     network: PeerNetwork
@@ -81,7 +81,7 @@ class LogSources:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientSources:
-    """The parts that a report reads once the node serves clients."""
+    """The parts of a node that its health report reads once it serves clients."""
 
     context: StoredContext
     watchdog: Watchdog

@@ -89,8 +89,9 @@ async def _serve_main(config: NodeConfig) -> None:
 
 
 def _check_peers(server: LogServer) -> None:
-    """Warns of a list that differs from the members. Any list is stale after ``cluster add``, which `doctor` notes only
-    for that of a single node.
+    """Warns if the setting ``peers`` differs from the members, and has the health report compare them from then on.
+
+    Any list is stale after ``cluster add``, which `doctor` notes only for that of a single node.
     """
 
     def difference() -> PeersDifference | None:

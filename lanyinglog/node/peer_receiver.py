@@ -24,7 +24,8 @@ READ_BYTES = 256 << 10
 
 
 class Inbound:
-    """Calls ``receive(message)`` for each message, and ``heard()`` after all messages of one read.
+    """Reads a peer's link, and calls ``receive(message)`` for each message, and ``heard()`` after all messages of one
+    read.
 
     ``decoder`` may already hold data. Reading pauses while ``has_capacity`` returns False.
     """

@@ -14,7 +14,9 @@ NOT_READY_S = 10
 
 
 class ReadinessWatch:
-    """``why_not_ready`` is `gateway.metrics.probes.why_not_ready` for this node."""
+    """Measures for how long the node has not been ready. ``why_not_ready`` is `gateway.metrics.probes.why_not_ready`
+    for this node.
+    """
 
     def __init__(self, why_not_ready: Callable[[], str | None]) -> None:
         self._why_not_ready = why_not_ready

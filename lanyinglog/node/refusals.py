@@ -14,7 +14,9 @@ RECENT_S = 3.0
 
 
 class Refusals:
-    """The last refusal for each name. Callers note only members and connected nodes, so there are few."""
+    """Remembers why the last link with each peer was refused. Callers note only members and connected nodes, so there
+    are few.
+    """
 
     def __init__(self) -> None:
         self._last: dict[str, tuple[float, str]] = {}
@@ -32,12 +34,17 @@ class Refusals:
         return {name for name, (at, _) in self._last.items() if trio.current_time() - at < RECENT_S}
 
     def report(self) -> dict[str, str]:
-        """The reasons by name. That for another log stays until the next link, because such a node stops."""
+        """The reasons of recent refusals, by peer. That of a peer with another log stays until the next link, because
+        such a node stops.
+        """
         return {name: self._last[name][1] for name in sorted(self._recent() | self._foreign)}
 
     @property
     def any_reason(self) -> str | None:
-        """That of some peer that has refused a link, and accepted none since."""
+        """The reason of any one peer that has refused a link, and accepted none since.
+
+        None if there is no such peer.
+        """
         return next((why for _, why in self._last.values()), None)
 
     def check_own_log(self, listed: Collection[str], linked: Collection[str] = ()) -> None:

@@ -20,7 +20,9 @@ log = structlog.get_logger()
 
 
 async def log_join_wait(replica: Callable[[], Replica]) -> None:
-    """Runs until cancelled. ``replica`` returns the current replica."""
+    """Logs a warning each minute while the node waits to join, until cancelled. ``replica`` returns the current
+    replica.
+    """
     while True:
         await trio.sleep(FIRST_S)
         while waiting := join_wait(replica()):

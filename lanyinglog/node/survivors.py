@@ -38,14 +38,17 @@ _NO_ANSWER = (OSError, trio.BrokenResourceError, ConnectionLost, LanyingError)
 
 
 class LastEntry(NamedTuple):
-    """Of two copies of a log, the greater has all that the other has committed (Raft, 5.4.1)."""
+    """The term and index of a log's last entry. Of two copies of a log, the greater has all that the other has
+    committed (Raft, 5.4.1).
+    """
 
     term: int
     entry: int
 
 
 class SurvivingCopy(NamedTuple):
-    """One log on another node. ``leader`` is that node itself, or a leader from which it has just heard.
+    """What another node reports of its copy of one log. ``leader`` is that node itself, or a leader from which it has
+    just heard.
 
     ``last_term`` is None if the node can't vouch for its copy: it is catching up on a new disk, or is of a release
     that does not say. ``first_entry`` is None also if it can't be fenced: its release is too old, or its peer port
@@ -62,7 +65,9 @@ class SurvivingCopy(NamedTuple):
 
 
 class SurvivorSurvey(NamedTuple):
-    """``alive`` are the nodes that could vote, by any sign: they answer at some port, or another node hears them."""
+    """What a node that takes over has learned of the others. ``alive`` are the nodes that could vote, by any sign: they
+    answer at some port, or another node hears them.
+    """
 
     copies: Sequence[SurvivingCopy]
     alive: frozenset[str] = frozenset()
@@ -105,7 +110,10 @@ async def _ask_fence(link: trio.abc.Stream, *, fence: bool, after: int | None = 
 def ask_survivors(
     config: NodeConfig, peers: Mapping[str, Address], logs: Mapping[str, LogPorts], *, fence: bool, timeout_s: float
 ) -> SurvivorSurvey:
-    """Waits for all ``peers``, since any may forbid a takeover. Raises `Removed` if one says so of this node."""
+    """Asks ``peers`` how far their copies of ``logs`` reach, and with ``fence`` fences them.
+
+    It waits for all of them, since any may forbid a takeover. Raises `Removed` if one says so of this node.
+    """
     tls = None if config.tls is None else Tls(config.tls)
     statuses: dict[tuple[str, str], StatusReport] = {}
     fences: dict[tuple[str, str], Frame] = {}

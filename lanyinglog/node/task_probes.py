@@ -23,7 +23,9 @@ def task_probes(service: LogService, driver: Driver, erasing: Erasing, access: A
         return applied if applied < service.admin.stored_commit and not driver.loop.installing else None
 
     def topic_index() -> list[int] | None:
-        """The end of the last gap moves with the log."""
+        """The bounds of the topic index's gaps if it lacks many entries, and otherwise None. The end of the last gap is
+        left out, because it moves with the log.
+        """
         gaps = service.index.gaps()
         bounds = [index for gap in gaps for index in (gap.start, gap.stop)]
         return bounds[:-1] if sum(map(len, gaps)) >= UNINDEXED_ENTRIES_MAX else None

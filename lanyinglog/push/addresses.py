@@ -135,7 +135,9 @@ class ForwardProxy:
 
     @classmethod
     def parse(cls, url: object) -> Self:
-        """`ValueError` quotes nothing, because any part of a malformed URL may be the password."""
+        """Parses the URL of a proxy. `ValueError` quotes nothing, because any part of a malformed URL may be the
+        password.
+        """
         if parts := _PROXY.fullmatch(str(url)):
             with suppress(ValueError):
                 return cls(_parse_origin("http", parts[2]), parts[1] or "")
@@ -156,7 +158,9 @@ def is_public(address: IPv4Address | IPv6Address) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class AddressPolicy:
-    """HTTPS to public addresses, and both HTTP and HTTPS to the ``allowed`` networks."""
+    """Decides where the pusher may connect: by HTTPS to public addresses, and by both HTTP and HTTPS to the ``allowed``
+    networks.
+    """
 
     allowed: tuple[IPv4Network | IPv6Network, ...] = ()
 

@@ -48,7 +48,9 @@ def after_audience(audience: str) -> str:
 
 
 def member_value(user: str, score: object) -> bytes:
-    """Raises `BadRequest` unless ``score`` is None or a finite number."""
+    """Returns the value of a member's row, which holds the ``score``. Raises `BadRequest` unless ``score`` is None or a
+    finite number.
+    """
     if score is None:
         return _NO_SCORE
     if isinstance(score, Real | Decimal) and not isinstance(score, bool):

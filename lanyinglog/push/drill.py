@@ -15,6 +15,8 @@ END_DRILL = f"lanyinglog table delete {SETUP_TABLE} {DRILL_KEY}"
 
 
 def end_drill(directory: Path | None = None) -> str:
-    """`END_DRILL` for pasting. Without a cluster's ``directory`` it has a placeholder, and never the default server."""
+    """Returns the command that ends a drill, for pasting. Without a cluster's ``directory`` it has a placeholder, and
+    never the default server.
+    """
     options = ("--server", "HOST:PORT") if directory is None else ("--dir", directory)
     return command("table delete", SETUP_TABLE, DRILL_KEY, options=options)

@@ -18,7 +18,9 @@ RETRY_AFTER_S_MAX = 3_600
 
 @fixed(frozen=True, slots=True)
 class HttpRequest:
-    """Header names are in lower case. The pool adds ``host``, ``content-length`` and ``user-agent``."""
+    """An outbound HTTP request. Header names are in lower case. The pool adds ``host``, ``content-length`` and
+    ``user-agent``.
+    """
 
     url: str = field(repr=False)  # its path or query may hold a token
     headers: Mapping[str, str] = field(repr=False)  # they hold credentials
@@ -31,7 +33,9 @@ class HttpRequest:
 
 @fixed(frozen=True, slots=True)
 class HttpResponse:
-    """Header names are in lower case. ``body`` is cut off at the request's ``response_bytes_max``."""
+    """The response to an `HttpRequest`. Header names are in lower case. ``body`` is cut off at the request's
+    ``response_bytes_max``.
+    """
 
     status: int
     headers: Mapping[str, str]
@@ -52,7 +56,7 @@ def json_object(text: object) -> dict[str, Any]:
 
 
 def members(value: object, name: str) -> list[Any]:
-    """The list ``name`` of what may be a JSON object."""
+    """Returns the list under the key ``name`` of the JSON object ``value``, or an empty list if there is none."""
     found = value.get(name) if isinstance(value, dict) else None
     return found if isinstance(found, list) else []
 

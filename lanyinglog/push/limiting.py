@@ -45,7 +45,9 @@ class _LimiterInput(NamedTuple):
 
 
 class LimiterRound:
-    """Parses the first of ``messages``. The caller reads the rows `keys`, and passes them to `plan`."""
+    """One transaction of the limiter, over as many of the first ``messages`` as a round takes. The caller reads the
+    rows `keys`, and passes them to `plan`.
+    """
 
     def __init__(self, messages: Sequence[LoggedMessage]) -> None:
         self.keys = RowKeys()
@@ -72,7 +74,9 @@ class LimiterRound:
         return max(self.plan_in_slices(rows, changes, now))
 
     def plan_in_slices(self, rows: RowsByTable, changes: Changes, now: float) -> Iterator[int]:
-        """`plan`, with a pause after each slice. It yields how many messages are planned so far."""
+        """Plans the first messages as `plan` does, and yields after each slice how many are planned so far, so that the
+        caller can pause.
+        """
         limiter, done, users = _Limiter(rows, changes, now), 0, 0
         for message, wake, forget, flaw in self._inputs:
             if done and limiter.is_full:
@@ -105,7 +109,9 @@ def _parse(message: LoggedMessage) -> _LimiterInput:
 
 
 class _Limiter:
-    """Collects counts and send jobs until `finish`, so that the users of many messages share bulk jobs."""
+    """Applies rules and caps to wakes. It collects counts and send jobs until `finish`, so that the users of many
+    messages share bulk jobs.
+    """
 
     def __init__(self, rows: RowsByTable, changes: Changes, now: float) -> None:
         self._users, self._setup = rows[names.USERS_TABLE], rows[names.SETUP_TABLE]
@@ -159,7 +165,9 @@ class _Limiter:
             wake_users(self._changes, replace(wake, users=tuple(users)), at=until)
 
     def _objection(self, wake: Wake, user: str, profile: Profile, category: Category | None) -> Objection | None:
-        """Applies the rules. If none objects, the notification is counted against the cap."""
+        """Returns the first rule that forbids waking ``user`` now. If none does, it counts the notification against the
+        cap, and returns None.
+        """
         if wake.delayed and (objection := rules.has_left(self._members, wake.audience, user)):
             return objection
         if wake.may_be_outdated:

@@ -38,7 +38,9 @@ def kind_of(notification: Notification | _KindFields) -> NotificationKind:
 
 
 def _magnitude(seconds: float | None) -> int | None:
-    """A mailing that ends at a fixed time has another ``ttl`` in each notification."""
+    """Returns the binary exponent of ``seconds``, so that similar durations compare equal. A mailing that ends at a
+    fixed time has another ``ttl`` in each notification.
+    """
     return None if seconds is None else frexp(seconds)[1]
 
 

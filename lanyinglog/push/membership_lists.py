@@ -21,7 +21,9 @@ _CLASS_TITLES = ("class", "班级", "班級")
 
 
 class MembershipList(NamedTuple):
-    """The role by room and user. Either is None if the list has no column for it."""
+    """A parsed list of memberships, with the role by room and user. The room or the role is None if the list has no
+    column for it.
+    """
 
     roles: dict[tuple[str | None, str], str | None]
     warnings: Sequence[str]
@@ -37,9 +39,10 @@ def parse_membership_list(
     encoding: str | None = None,
     needs_rooms: bool = False,
 ) -> MembershipList:
-    """Raises `BadRequest`. Columns are named by their titles. An empty title says that there is no such column.
+    """Parses a list of users that may have columns for the room and the role. Raises `BadRequest`.
 
-    With ``needs_rooms``, a column of classes stands in for one of rooms.
+    Columns are named by their titles. An empty title says that there is no such column. With ``needs_rooms``, a column
+    of classes stands in for one of rooms.
     """
     text = decode_list(content, encoding)
     lines = spreadsheets.lines_of(spreadsheets.split_lines(text), spreadsheets.separator_of(text))

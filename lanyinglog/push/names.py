@@ -85,7 +85,7 @@ class ProviderQueue(StrEnum):
 
 
 def send_topic(provider: str, *, bulk: bool) -> str:
-    """Where the jobs of a new notification or broadcast go."""
+    """The topic for the send jobs of a new notification, or with ``bulk`` of a broadcast."""
     queue = ProviderQueue.BULK if bulk else ProviderQueue.URGENT
     return queue.topic(provider)
 
@@ -119,7 +119,7 @@ def category_key(name: str) -> str:
 
 
 def category_keys(*names: str) -> set[str]:
-    """The rows that decide the rules of these categories."""
+    """The keys of the setup table's rows that decide the rules of these categories."""
     return {STRICT_CATEGORIES_KEY, *map(category_key, names)}
 
 
@@ -132,10 +132,14 @@ def broadcast_key(id: str) -> str:
 
 
 def replaced_key(id: str) -> str:
-    """This row of `SETUP_TABLE` names the broadcast that has replaced the broadcast ``id`` by its collapse key."""
+    """The key of the row of `SETUP_TABLE` that names the broadcast which has replaced the broadcast ``id`` by its
+    collapse key.
+    """
     return f"replaced.{id}"
 
 
 def cancel_key(id: str) -> str:
-    """While this row of `SETUP_TABLE` exists, no device is woken for the broadcast ``id``."""
+    """The key of the row of `SETUP_TABLE` that cancels the broadcast ``id``. While that row exists, no device is woken
+    for it.
+    """
     return f"cancel.{id}"

@@ -45,7 +45,9 @@ def reads_notifications(group: str) -> bool:
 
 
 def is_new_message(topic: str, payload: bytes) -> bool:
-    """Whether it needs a pusher of this release. A malformed message does not: any pusher can refuse it."""
+    """Whether a message has fields or a command that a pusher of 0.2.0 does not know. A malformed message does not
+    count: any pusher can refuse it.
+    """
     try:
         fields = parse_object(payload)
         if topic == NOTIFY_TOPIC:
@@ -59,13 +61,18 @@ def is_new_message(topic: str, payload: bytes) -> bool:
 
 
 def has_new_fields(notification: Mapping[str, Any]) -> bool:
-    """Fields that no release knows do not count, since programs may have been sending them all along."""
+    """Whether ``notification`` has a field or a category's name that a pusher of 0.2.0 can't read. Fields that no
+    release knows do not count, since programs may have been sending them all along.
+    """
     is_new = any(notification.get(name) is not None for name in FIELDS if name not in FIRST_FIELDS)
     return is_new or _has_new_name(notification.get("category"))
 
 
 def _has_new_name(*given: object) -> bool:
-    """That release takes a category or an audience for malformed unless its name is ASCII."""
+    """Whether one of the ``given`` names is not ASCII.
+
+    Release 0.2.0 takes such a category or audience for malformed.
+    """
     return any(isinstance(name, str) and not name.isascii() for name in given)
 
 

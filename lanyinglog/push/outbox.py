@@ -22,7 +22,7 @@ LATE_S = 60.0
 
 
 class OutboxRow(NamedTuple):
-    """A marked row. SQLite lets any column hold text or bytes."""
+    """A row of the outbox table that a relay has marked for a batch. SQLite lets any column hold text or bytes."""
 
     id: int
     topic: str | None
@@ -34,7 +34,7 @@ class OutboxRow(NamedTuple):
     reason: str | None
 
     def message(self) -> tuple[Any, ...]:
-        """The arguments of a publish. Raises `BadRequest`."""
+        """The arguments with which the row is published, as a message or a notification. Raises `BadRequest`."""
         payload = self.payload_bytes if self.payload is None else self.payload
         if self.notify_user is not None:
             return Notification.from_json(_json("payload", payload), strict=True).message_for(self.notify_user)
@@ -47,7 +47,9 @@ class OutboxRow(NamedTuple):
 
 
 def check_outbox_topic(topic: str) -> str:
-    """A relay may have a pusher's rights, which whoever can insert a row must not inherit. Raises `BadTopic`."""
+    """Returns ``topic``, or raises `BadTopic` if it is invalid or one of the pusher's. A relay may have a pusher's
+    rights, which whoever can insert a row must not inherit.
+    """
     if check_published(topic).startswith(PUSH_PREFIX):
         raise BadTopic(f"the outbox takes no topic below {PUSH_PREFIX[:-1]}: for a notification, set notify_user")
     return topic

@@ -22,7 +22,10 @@ _KEY_PART = ".quota."
 
 
 def quota_scope(category: str | None, *, broadcast: bool) -> str:
-    """What is held together. No category has a name with spaces."""
+    """Names what a spent quota holds back together: the category, or else all broadcasts or notifications without one.
+
+    These can't be confused, because no category has a name with spaces.
+    """
     return category or f"{'broadcasts' if broadcast else 'notifications'} without a category"
 
 
@@ -31,7 +34,9 @@ def _until(at: float, zone: str | None) -> str:
 
 
 class QuotaWait(NamedTuple):
-    """A device for which the notification ``id`` waits. Senders tell the planner, for `why`."""
+    """A record that the notification ``id`` waits for a quota before it goes to one device. Senders tell the planner,
+    for `why`.
+    """
 
     id: str
     broadcast: bool
@@ -54,7 +59,10 @@ class QuotaWait(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SpentQuota:
-    """``vendor`` has the category's vendor settings with which it was refused. With others, it may pass."""
+    """A provider's quota for one ``scope``, which is spent until the time ``until``.
+
+    ``vendor`` has the category's vendor settings with which it was refused. With others, it may pass.
+    """
 
     provider: str
     scope: str
@@ -71,7 +79,10 @@ class SpentQuota:
         return f"{self.provider} holds {self.scope} {_until(self.until, None)}: {self.reason}"
 
     def step(self, now: float, zone: str | None) -> Step:
-        """For a broadcast, of which no row says whom it had reached before the quota was spent."""
+        """The step that tells `why` that this quota holds a broadcast, unless it was sent before.
+
+        No row says whom the broadcast had reached before the quota was spent.
+        """
         reason = f"for {self.provider} {_until(self.until, zone)}, unless it was sent before: {self.reason}"
         return Step(now, HELD, reason, self.provider)
 
@@ -90,6 +101,6 @@ def quota_prefix(provider: str) -> str:
 
 
 def spent_quotas(rows: Iterable[Row], now: float) -> list[SpentQuota]:
-    """Those among ``rows`` of ``push.status`` that have not been renewed yet."""
+    """The spent quotas among ``rows`` of ``push.status`` that have not been renewed yet."""
     found = (parse_row(row, SpentQuota.from_json) for row in rows if _KEY_PART in row.key)
     return [one for one in found if one is not None and one.until > now]

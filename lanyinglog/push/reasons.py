@@ -79,7 +79,9 @@ TEXTS = {
 
 
 class CodedText(TypedDict):
-    """``values`` are those of the code's placeholders. That of ``reason`` is coded too."""
+    """A reason's text with its code, and the ``values`` of the code's placeholders. The value of ``reason`` is coded
+    too.
+    """
 
     text: str
     code: str

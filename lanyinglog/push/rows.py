@@ -24,7 +24,7 @@ _decode_json = msgspec.json.Decoder().decode
 
 
 def parse_object(encoded: bytes) -> dict[str, Any]:
-    """Raises one of `MALFORMED` unless ``encoded`` is a JSON object."""
+    """Parses ``encoded`` as a JSON object. Raises one of `MALFORMED` if it is anything else."""
     try:
         value = _decode_json(encoded)
     except ValueError:  # Python's own parser also takes NaN and lone surrogates, and explains more
@@ -43,7 +43,7 @@ def parse_row(row: Row | None, from_json: Callable[[dict[str, Any]], T]) -> T | 
 
 
 def flaw_of(error: Exception) -> str:
-    """What one of `MALFORMED` says about the value."""
+    """Words one of the `MALFORMED` errors as a short reason why a value was refused."""
     return f"it lacks the field {error}" if isinstance(error, KeyError) else clip(str(error))
 
 

@@ -114,7 +114,9 @@ def split_lines(text: str) -> Iterator[str]:
 
 
 def lines_of(text: Iterable[str], separator: str) -> Iterator[Line]:
-    """The rows that have content, without empty cells at their end."""
+    """Parses ``text`` as CSV, and yields the number and cells of each row that has content, without empty cells at its
+    end.
+    """
     number, characters = 1, 0
 
     def checked(line: str) -> str:

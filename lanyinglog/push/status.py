@@ -144,7 +144,9 @@ def _time(value: Any) -> float:
 
 
 def report_prefix(kind: str | None = None, name: str | None = None) -> str:
-    """The start of the keys of these reports. The rest of a key identifies the pusher process."""
+    """The prefix of the keys of the reports with this ``kind`` and ``name``. The rest of a key identifies the pusher
+    process.
+    """
     return "".join(f"{topic_token(part)}." for part in (kind, name) if part is not None)
 
 

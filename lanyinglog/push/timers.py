@@ -24,12 +24,14 @@ def timer_key(at: float, message: PushMessage) -> str:
 
 
 def key_before(at: float) -> str:
-    """Sorts before the keys of all timers for the time ``at``, and after those of earlier ones."""
+    """Returns a key that sorts before the keys of all timers for the time ``at``, and after those of earlier ones."""
     return f"{math.ceil(at * 1_000):0{_DUE_DIGITS}d}"
 
 
 def set_timer(changes: Changes, at: float, message: PushMessage, table: str = TIMERS_TABLE) -> None:
-    """Publishes ``message`` at the time ``at``. It must be text of at most 120 KiB, for a topic or table of push."""
+    """Adds a timer that publishes ``message`` at the time ``at``. The message must be text of at most 120 KiB, for a
+    topic or table of push.
+    """
     key = None if message.key is None else message.key.decode()
     value = {"topic": message.topic, "key": key, "payload": message.payload.decode()}
     changes.put(table, timer_key(at, message), value)

@@ -24,7 +24,7 @@ class PushMessage(NamedTuple):
 
 
 class ChangeSink(Protocol):
-    """A transaction."""
+    """The part of a transaction to which `Changes` adds its messages."""
 
     def _add_run(self, topic: str, payloads: list[bytes], keys: list[bytes | None]) -> None: ...
 

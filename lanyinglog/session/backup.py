@@ -41,7 +41,9 @@ class Backups:
         self._streams = self._entry_streams = 0
 
     async def stream(self, request: int, asked: Backup, send_queue: SendQueue, client: str) -> None:
-        """Sends all parts and then `BackupEnd`. On failure, raises the `LanyingError` to send instead."""
+        """Streams a backup of the log to a client: all parts, and then `BackupEnd`. On failure, raises the
+        `LanyingError` to send instead.
+        """
         if self._streams >= STREAMS_MAX:
             raise Busy(f"this node is already streaming {STREAMS_MAX} backups")
         self._streams += 1
@@ -57,7 +59,11 @@ class Backups:
         log.info("backup_sent", client=client, bytes=sent)
 
     async def stream_entries(self, request: int, asked: ReadEntries, send_queue: SendQueue) -> None:
-        """Like `stream`. It pins no page and holds back no trim, however slow the client is."""
+        """Streams committed entries to an archiver, and then `EntriesEnd`. On failure, raises the error to send
+        instead.
+
+        It pins no page and holds back no trim, however slow the client is.
+        """
         if self._entry_streams >= ENTRY_STREAMS_MAX:
             raise Busy(f"this node is already streaming entries to {ENTRY_STREAMS_MAX} archivers")
         self._entry_streams += 1

@@ -108,7 +108,7 @@ class ServerContext(ABC):
         return self
 
     def shared(self) -> dict[str, Any]:
-        """The arguments for the context of another log in this process."""
+        """This context's fields as keyword arguments, for creating the context of another log in this process."""
         return {one.name: getattr(self, one.name) for one in fields(self)}
 
     def admission_queue(
@@ -118,7 +118,8 @@ class ServerContext(ABC):
         is_behind: Callable[[], bool] = lambda: False,
         handshakes: HandshakeLimiter | None = None,
     ) -> AdmissionQueue:
-        """A queue for a port. It has room for all clients of a lost node, which come at once.
+        """Creates the queue in which a port's new connections wait to be admitted. It has room for all clients of a
+        lost node, which come at once.
 
         At a port with TLS, connections wait for a slot of ``handshakes``, which also limit the queue's descriptors.
         """
@@ -157,7 +158,9 @@ class ServerContext(ABC):
 
 @dataclass
 class RemoteContext(ServerContext):
-    """For a log that this process follows. Its leader runs the consumer groups and most operations."""
+    """The context for a log that this process follows without storing it. The log's leader runs the consumer groups and
+    most operations.
+    """
 
     service: InitVar[RemoteLog]
 
@@ -174,7 +177,10 @@ class RemoteContext(ServerContext):
 
 @dataclass
 class StoredContext(ServerContext):
-    """For the log that this process stores."""
+    """The context for a log that this process stores.
+
+    It has the group coordinator, and the handlers of all operations.
+    """
 
     service: InitVar[LogService]
 

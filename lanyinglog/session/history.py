@@ -70,7 +70,10 @@ _TURNS: WeakValueDictionary[tuple[ReadableLog, str], _UserTurn] = WeakValueDicti
 
 
 async def read_page(asked: HistoryRequest, reader: ReadableLog, rights: Rights) -> HistoryReply:
-    """Raises `BadRequest`, `Forbidden`, `WrongLog`, `Rewound`, and `NoLeader` or `Busy` if another node may serve."""
+    """Reads a page of the messages before a position, or of the newest ones, after checking the client's rights.
+
+    Raises `BadRequest`, `Forbidden`, `WrongLog`, `Rewound`, and `NoLeader` or `Busy` if another node may serve.
+    """
     await _admit(asked, asked.filters, reader, rights)
     eras = reader.announced_eras
     if asked.before is None:
@@ -90,7 +93,7 @@ async def read_page(asked: HistoryRequest, reader: ReadableLog, rights: Rights) 
 
 
 async def count(asked: CountRequest, reader: ReadableLog, rights: Rights) -> CountReply:
-    """Raises as `read_page` does."""
+    """Counts the messages that match each query of ``asked``, up to its limit. Raises as `read_page` does."""
     filters = [pattern for patterns, _ in asked.queries for pattern in patterns]
     if len(filters) > COUNT_FILTERS_MAX:
         raise BadRequest(f"one request counts for at most {COUNT_FILTERS_MAX} filters, not {len(filters)}")
@@ -130,7 +133,9 @@ async def _admit(
 
 
 async def _reach(reader: ReadableLog, seq: int) -> None:
-    """Waits for a seq that the caller has stored. A node can't tell one of another log from one that it still lacks."""
+    """Waits until this node has ``seq``, which the caller has stored, or raises `NoLeader`. A node can't tell a seq of
+    another log from one that it still lacks.
+    """
     try:
         await catch_up(reader, seq)
     except NoLeader:
@@ -155,7 +160,9 @@ def _check_era(reader: ReadableLog, eras: Lineage) -> None:
 
 
 def _turn_of(rights: Rights, reader: ReadableLog) -> _Turn:
-    """A backend has no owner, and only the limit of its connection."""
+    """Returns the context manager in which one user's steps of reading take turns. A backend has no owner, and only the
+    limit of its connection.
+    """
     return _TURNS.setdefault((reader, rights.owner), _UserTurn()) if rights.owner else nullcontext()
 
 
@@ -179,7 +186,10 @@ def _seq_before(position: str, log: str, eras: Lineage) -> int:
 
 
 def _position(seq: int, log: str, eras: Lineage) -> str:
-    """Without an era it names even ``main``, because a bare seq is no valid start if it is text."""
+    """Formats ``seq`` as a position, with its log and era.
+
+    Without an era it names even ``main``, because a bare seq is no valid start if it is text.
+    """
     return format_positions({log: f"{seq}@{eras[-1]}"}) if eras else f"{log}:{seq}"
 
 

@@ -33,13 +33,15 @@ class SessionPart:
         return False
 
     def cancel(self, request: int) -> None:
-        """The client has unsubscribed from a stream that `is_open`."""
+        """Ends the stream of replies under ``request``, from which the client has unsubscribed. It is one that
+        `is_open`.
+        """
 
     def on_ping(self) -> None:
-        """The client has shown that it is alive."""
+        """Is called at each ping, with which the client shows that it is alive."""
 
     def close(self) -> None:
-        """The connection's tasks have ended."""
+        """Releases what this part holds. It is called when the connection's tasks have ended."""
 
 
 PartT = TypeVar("PartT", bound=SessionPart)

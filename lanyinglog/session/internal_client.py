@@ -28,7 +28,7 @@ PRESENCE_S = 10.0
 
 
 class InternalClient:
-    """Runs the client in ``nursery`` from its first use, when the peers are known."""
+    """A process's client of its own cluster. It runs in ``nursery`` from its first use, when the peers are known."""
 
     def __init__(self, nursery: trio.Nursery, reader: ReadableLog, tls: Tls | None) -> None:
         self._nursery = nursery

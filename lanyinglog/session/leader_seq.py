@@ -21,7 +21,7 @@ SILENCE_S = 1.0
 
 
 class LeaderSeq:
-    """Its callers take turns."""
+    """Gets the log's newest seq from its leader, over one connection on which the callers take turns."""
 
     def __init__(self, log: ServedLog, secret: bytes | None, tls: Tls | None, node: str) -> None:
         self._log, self._secret, self._tls, self._node = log, secret, tls, node
@@ -29,7 +29,9 @@ class LeaderSeq:
         self._turn = trio.Lock()
 
     async def newest(self) -> int:
-        """See `LogProposer.newest_seq`. Raises a `LanyingError` if no leader answers."""
+        """Returns the newest seq as the leader knows it (`LogProposer.newest_seq`). Raises a `LanyingError` if no
+        leader answers.
+        """
         with suppress(NotLeader):
             return await self._log.proposer.newest_seq()
         async with self._turn:

@@ -77,7 +77,9 @@ async def serve_context(
     *,
     task_status: trio.TaskStatus[ServerContext] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """`serve_clients` for a given ``context``, whose tasks it runs."""
+    """Serves all clients that connect to ``listeners`` with an existing ``context``, and runs its tasks, until
+    cancelled.
+    """
     server = _Server(context, tls)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(context.authenticator.run)

@@ -64,7 +64,9 @@ class LogLease(Generic[C]):
         return self._log.route
 
     async def opened(self) -> C:
-        """The log's context. Raises `NoLeader` while the log is down, and `UnknownLog` once it is removed."""
+        """Waits until the log is open, and returns its context. Raises `NoLeader` while the log is down, and
+        `UnknownLog` once it is removed.
+        """
         log = self._log
         if not log.is_decided.is_set():
             with trio.move_on_at(log.open_by):
@@ -104,11 +106,13 @@ class LogLeases(Generic[C]):
 
     @property
     def contexts(self) -> list[C]:
-        """Those of the logs that are open now."""
+        """The contexts of the logs that are open now."""
         return [log.context for log in self._open.values() if log.context is not None]
 
     def lease(self, name: str, on_end: OnEnd = lambda _: None) -> LogLease[C]:
-        """Begins to open the log ``name``. Raises `UnknownLog`. ``on_end`` is called if the log is removed."""
+        """Returns a lease that keeps the log ``name`` open, and begins to open it if necessary. Raises `UnknownLog`.
+        ``on_end`` is called if the log is removed.
+        """
         route = self.routes.get(name)
         if route is None or self._start is None:
             served = self.routes.names if self._start is not None else (self._main.name,)
@@ -122,7 +126,9 @@ class LogLeases(Generic[C]):
     async def run(
         self, serve: Callable[..., Awaitable[None]], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """``serve(route, task_status=)`` runs one log until cancelled, and passes its context to ``started``."""
+        """Runs the leased logs, and ends those that leave the routes, until cancelled. ``serve(route, task_status=)``
+        runs one log until cancelled, and passes its context to ``started``.
+        """
         async with trio.open_nursery() as nursery:
             self._start = lambda log: nursery.start_soon(self._keep_open, log, serve)
             try:

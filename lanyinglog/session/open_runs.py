@@ -21,7 +21,7 @@ _runs: dict[bytes, DecodedRun] = {}  # the least recently used first
 
 
 def open_run(run: bytes | memoryview) -> DecodedRun:
-    """Raises `BadBatch`."""
+    """Decodes ``run``, from a cache if it is large. Raises `BadBatch`."""
     if (size := decoded_size(run)) <= INLINE_BYTES_MAX:
         return DecodedRun(run)
     run = bytes(run)

@@ -35,7 +35,11 @@ def push_limit(wanted: int, sent_bytes: int) -> int:
 
 
 async def cut_page(page: Page, after: int, bytes_max: int, cuts_max: int = CUTS_MAX) -> Page:
-    """The start of ``page``, which follows the seq ``after``, in runs of about ``bytes_max`` or of one message."""
+    """Shortens ``page`` for a slow link: its first large run is cut into runs of about ``bytes_max`` or of one message,
+    and the rest is dropped.
+
+    The page follows the seq ``after``.
+    """
     for at, item in enumerate(page.items):
         if len(item.run) <= bytes_max or item.count == 1:
             continue

@@ -84,7 +84,7 @@ class Poller:
         self._move(descriptor, self._established)
 
     def mark_idle(self, descriptor: int) -> None:
-        """Like `establish`, for the set of idle connections."""
+        """Moves a socket to the set of idle connections, which is read less often. Call it as you would `establish`."""
         self._move(descriptor, self._idle)
 
     def _move(self, descriptor: int, epoll: select.epoll) -> None:
@@ -105,7 +105,9 @@ class Poller:
         return True
 
     async def run(self, attend: Attend = attend_alone) -> None:
-        """Reads until cancelled. ``attend`` waits for the set of established connections."""
+        """Reads the registered sockets and calls their callbacks, until cancelled. ``attend`` waits for the set of
+        established connections.
+        """
         try:
             with self._new, self._established, self._idle:
                 async with trio.open_nursery() as nursery:
@@ -122,7 +124,9 @@ class Poller:
         arrived: _Arrived = deque()
 
         def serve_some() -> bool:
-            """Returns False if work is left for after a checkpoint."""
+            """Reads some ready sockets, and calls their callbacks. Returns False if work is left for after a
+            checkpoint.
+            """
             if not arrived:
                 if not ready:
                     ready.extend(epoll.poll(0, READ_AT_ONCE))
@@ -167,7 +171,9 @@ class Poller:
 
 
 async def _attend_with_pauses(descriptor: int, step: Step) -> None:
-    """Like `attend_alone`, with `IDLE_PAUSE_S` between two steps."""
+    """Calls ``step`` whenever ``descriptor`` is readable, with `IDLE_PAUSE_S` between two calls, until it returns
+    False.
+    """
     while True:
         await trio.lowlevel.wait_readable(descriptor)
         if not step():

@@ -142,7 +142,9 @@ class RequestReceiver:
         self._dispatch()
 
     def _dispatch(self) -> None:
-        """Dispatches messages until one has to wait, and holds that one. Every `MESSAGES_AT_ONCE`-th has to."""
+        """Dispatches messages until one has to wait, and holds that one. Every `MESSAGES_AT_ONCE`-th is held, so that
+        other tasks get a turn.
+        """
         session = self._session
         for received in self._incoming:
             self._completed += 1

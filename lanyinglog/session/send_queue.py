@@ -20,7 +20,9 @@ from lanyinglog.net.writer import Part, Sending, SocketWriter
 
 
 class SendQueue:
-    """One writer task calls `run`, and all others add frames. `wait_capacity` blocks at ``replies_bytes_max``.
+    """Queues the frames for one client, and sends replies before pushes.
+
+    One writer task calls `run`, and all others add frames. `wait_capacity` blocks at ``replies_bytes_max``.
 
     With ``on_failure``, the writer task starts itself when a frame first has to wait, and reports its errors to that
     callback. Few clients ever need it, so it is a system task outside their nurseries.
@@ -62,7 +64,7 @@ class SendQueue:
         self.send_replies()
 
     def queue_reply(self, frame: bytes) -> None:
-        """Like `put_reply`, but sends nothing: the caller will call `send_replies` soon."""
+        """Queues a reply without sending it. The caller will call `send_replies` soon."""
         self._replies.append(frame)
         self._replies_bytes += len(frame)
 
@@ -84,7 +86,8 @@ class SendQueue:
             await self._capacity.park()
 
     async def put_push(self, frame: bytes) -> None:
-        """Waits until ``frame`` is sent or taken by the writer. If cancelled before that, the frame is not sent.
+        """Sends the push ``frame``, and waits until it is sent or taken by the writer. If cancelled before that, the
+        frame is not sent.
 
         Only the holder of `turn` may call this.
         """
@@ -106,7 +109,10 @@ class SendQueue:
         return self._push is None and not self._replies and self._writer.send_now(frame)
 
     def begin_push(self, frame: bytes) -> Sending | None:
-        """`try_push` in two halves: see `net.writer.SocketWriter.begin_send`."""
+        """Returns what the caller must write to the socket to send ``frame``, or None if it has to wait.
+
+        With `end_push`, it is `try_push` in two halves: see `net.writer.SocketWriter.begin_send`.
+        """
         return None if self._push is not None or self._replies else self._writer.begin_send(frame)
 
     def end_push(self, frame: bytes, taken: int) -> bool:

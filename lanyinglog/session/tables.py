@@ -18,7 +18,9 @@ CATCH_UP_S_MAX = 1.0
 
 
 def read_now(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -> RowPage | None:
-    """Like `read`, but None if that would have to wait."""
+    """Returns the rows that ``asked`` names if they can be read without waiting, and otherwise None. The caller then
+    uses `read`.
+    """
     if (
         rights.rooms is not None
         or isinstance(asked, RowsScan)
@@ -31,7 +33,9 @@ def read_now(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -> 
 
 
 async def read(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -> RowPage:
-    """The page for ``asked``. Raises `BadRequest`, `Forbidden`, and `NoLeader` or `Busy` if this node is behind."""
+    """Reads the page of a table's rows that ``asked`` names. Raises `BadRequest`, `Forbidden`, and `NoLeader` or `Busy`
+    if this node is behind.
+    """
     rooms = rights.rooms
     if rooms is None:
         return await _read(asked, reader, rights)

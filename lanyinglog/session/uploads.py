@@ -32,7 +32,8 @@ class Uploads:
         self._held: Counter[Hashable] = Counter()
 
     def add(self, owner: Hashable, part: PublishPart, now: float) -> bytes | int:
-        """Returns the batch if ``part`` completes it, and otherwise how many of its bytes are here.
+        """Adds ``part`` to its upload. Returns the batch if that is now complete, and otherwise how many of its bytes
+        are here.
 
         Raises `BadRequest` if the part ends beyond its batch.
         """
@@ -63,5 +64,7 @@ class Uploads:
 
 
 def _cost(received: bytearray) -> int:
-    """A small upload counts for more than its bytes, so that one sum bounds both their size and their number."""
+    """Returns how much an upload counts towards `BYTES_MAX`. A small upload counts for more than its bytes, so that one
+    sum bounds both their size and their number.
+    """
     return max(len(received), BYTES_MAX // UPLOADS_MAX)

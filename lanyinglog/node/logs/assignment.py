@@ -38,9 +38,11 @@ _INHERITED = (
 
 @dataclass(frozen=True, slots=True)
 class LogAssignment:
-    """``parts`` are the routes of the log ``name`` and of its sibling parts. ``founders`` are its members until it has
-    stored them. ``main_clients`` are client addresses of ``main``, this node's first. ``rules`` are the
-    rules for certificates as the node knows them (`Key.as_dict` by name), or None if it lacks the state of ``main``.
+    """What a node tells the process of one of its other logs: which log to run, and with which settings.
+
+    ``parts`` are the routes of the log ``name`` and of its sibling parts. ``founders`` are its members until it has
+    stored them. ``main_clients`` are client addresses of ``main``, this node's first. ``rules`` are the rules for
+    certificates as the node knows them (`Key.as_dict` by name), or None if it lacks the state of ``main``.
     """
 
     name: str
@@ -107,7 +109,8 @@ def assign(
     clients: Mapping[str, Address],
     keys: Mapping[str, Key] | None = None,
 ) -> LogAssignment:
-    """The assignment for a node with ``config``. ``peers`` and ``clients`` are the addresses in ``main``.
+    """Builds the assignment with which a node that has ``config`` runs the log of ``route``. ``peers`` and ``clients``
+    are the addresses in ``main``.
 
     A node that was added later knows the others as the members, and so waits until the log's leader adds it.
     """

@@ -50,7 +50,9 @@ def log_directories(data: Path) -> dict[str, str]:
 
 
 def create_log_directory(directory: Path, id: str) -> None:
-    """Raises `StoreError` if ``directory`` has files, because nothing says whose they are."""
+    """Creates ``directory`` for the log ``id``. Raises `StoreError` if it has files already, because nothing says whose
+    they are.
+    """
     make_directory(str(directory))
     if others := sorted({one.name for one in directory.iterdir()} - {_PARTIAL, _OF_FILE_SYSTEM}):
         raise StoreError(f"{directory} has files ({others[0]}), but no valid {ID_FILE}: move it out of the way")

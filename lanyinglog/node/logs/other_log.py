@@ -70,7 +70,9 @@ class _MainReader(RemoteReader):
         return super().hosts or frozenset(one.host for one in (*config.peers.values(), *config.clients.values()))
 
     async def wait_beyond(self, seq: int) -> None:
-        """Only the answer to a ping has the last seq. Pings are frequent while rooms wait for their changes."""
+        """Waits until ``main`` has a message after ``seq``, and pings it meanwhile. Only the answer to a ping has the
+        last seq. Pings are frequent while rooms wait for their changes.
+        """
         while self.last_seq <= seq:
             with trio.move_on_after(MAIN_PING_S):
                 await self.refresh()
@@ -159,7 +161,9 @@ class _OtherLog:
         signal.raise_signal(signal.SIGTERM)
 
     async def _prefer(self, driver: Driver, node: str | None) -> bool:
-        """Returns whether the log has committed an entry, which the supervisor has ``main`` record."""
+        """Notes that ``node`` should lead this log. Returns whether the log has committed an entry, which the
+        supervisor has ``main`` record.
+        """
         self._leader.assign(node)
         return driver.machine.logs.own != MAIN
 

@@ -30,7 +30,9 @@ class LogAction(Enum):
 
 
 class LogStep(NamedTuple):
-    """``name`` is that of a log, which is also that of its directory. ``id`` is the one that the step is about."""
+    """One action on a log's directory or process. ``name`` is that of a log, which is also that of its directory.
+    ``id`` is the one that the step is about.
+    """
 
     action: LogAction
     name: str
@@ -46,10 +48,11 @@ def next_steps(
     processes: Mapping[str, str],
     is_recent: bool,
 ) -> list[LogStep]:
-    """At most one step for each name. Call it again after they are done, until there are none.
+    """Returns the steps that bring a node's directories and processes in line with the routes, at most one for each
+    name.
 
-    ``directories`` and ``processes`` map names to the ids of their logs. ``is_recent``: the node has the state of
-    ``main``, and follows a leader.
+    Call it again after they are done, until there are none. ``directories`` and ``processes`` map names to the ids of
+    their logs. ``is_recent``: the node has the state of ``main``, and follows a leader.
     """
     wanted = {route.name: route.id for route in routes if node in route.nodes}
     steps = []

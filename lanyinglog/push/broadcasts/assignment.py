@@ -47,7 +47,7 @@ class Slot(NamedTuple):
 
 
 def survey(id: str, broadcast: Broadcast, sample: Sequence[AudienceMember], category: Category | None) -> Survey:
-    """What a random ``sample`` of the audience says about all of it."""
+    """Estimates an audience's visits by hour, and the cutoff of its top share, from a random ``sample`` of it."""
     now, by_scores = created_at(id), any(member.score is not None for member in sample)
     everybody = summed(filter(None, (one.local_visits(category) for one in sample if one.preferences.personalise)), now)
     if broadcast.top is None:
@@ -63,7 +63,7 @@ def _rank(id: str, member: AudienceMember, by_scores: bool) -> top_share.Rank:
 
 
 class Assigner:
-    """Assigns the members of one broadcast, as of ``now``."""
+    """Decides for each member of one broadcast whether and when they are woken, as of ``now``."""
 
     def __init__(self, id: str, broadcast: Broadcast, survey: Survey, category: Category | None, now: float) -> None:
         self._id, self._broadcast, self._survey, self._category, self._now = id, broadcast, survey, category, now
@@ -71,7 +71,7 @@ class Assigner:
         self._starts: dict[tuple[str, QuietHours | None], dict[int, int]] = {}
 
     def slot_of(self, member: AudienceMember) -> Slot | None:
-        """None for a member who is not in the top share."""
+        """Returns when ``member`` is woken, or None for a member who is not in the top share."""
         broadcast = self._broadcast
         if not self._is_in_top_share(member):
             return None

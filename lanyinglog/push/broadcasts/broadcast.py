@@ -42,8 +42,9 @@ Variant = str | Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Broadcast:
-    """``top`` is a share from 0 to 1. ``trial`` is the seconds from the trial's end to the choice of a variant.
+    """A request to notify a whole audience, with one or more variants of a notification.
 
+    ``top`` is a share from 0 to 1. ``trial`` is the seconds from the trial's end to the choice of a variant.
     ``audience`` may be `ALL`. ``at`` is the time for which it is scheduled, in seconds since the epoch.
     """
 
@@ -117,7 +118,9 @@ class Broadcast:
         return self.variants[0].ttl_s
 
     def warning(self, category: Category | None, now: float) -> str | None:
-        """Says so if the quiet hours of its ``category`` leave no time to send it, or none after its trial."""
+        """Returns a warning if the quiet hours of ``category`` leave no time to send the broadcast, or none after its
+        trial.
+        """
         if category is None or category.quiet is None:
             return None
         begins = self.at or now
@@ -148,11 +151,13 @@ class Broadcast:
         return cls(value["audience"], variants, value.get("best_time", False), value.get("top"), trial, at)
 
     def message(self) -> PushMessage:
-        """Starts or schedules the broadcast. Pushers that would ignore ``at`` refuse the type ``schedule``."""
+        """Returns the message that starts or schedules the broadcast. Pushers that would ignore ``at`` refuse the type
+        ``schedule``.
+        """
         return broadcaster_message("start" if self.at is None else "schedule", **self.to_json())
 
     def id_for(self, timestamp: int) -> str:
-        """Its id, if its `message` has ``timestamp``.
+        """Returns the id that the broadcast gets if its `message` has ``timestamp``.
 
         An id is the time from which the TTL counts, and by which inboxes sort and expire. So that of a scheduled
         broadcast is a moment within the second after ``at``, which the timestamp picks.
@@ -163,7 +168,9 @@ class Broadcast:
 
 
 def _variant(shared: Mapping[str, Any], own: Mapping[str, Any]) -> Notification:
-    """A variant with a title may be tried against those with a template, and then needs no shared arguments."""
+    """Builds the notification of one variant from the ``shared`` fields and its ``own``. A variant with a title may be
+    tried against those with a template, and then needs no shared arguments.
+    """
     fields = {**shared, **own}
     if own.get("title") and "args" not in own and fields.get("template") is None:
         fields["args"] = None
@@ -189,10 +196,12 @@ def progress_key(id: str) -> str:
 
 
 def pause_key(id: str) -> str:
-    """While this row of the setup table exists, the broadcaster releases no wave of the broadcast ``id``."""
+    """Returns the key of the setup table's row that pauses the broadcast ``id``. While that row exists, the broadcaster
+    releases no wave of it.
+    """
     return f"pause.{id}"
 
 
 def setup_keys(id: str) -> list[str]:
-    """All rows that a broadcast may have in the setup table."""
+    """The keys of all rows that a broadcast may have in the setup table."""
     return [broadcast_key(id), progress_key(id), pause_key(id), cancel_key(id)]

@@ -68,7 +68,9 @@ class LiftReport:
 
 @dataclass(frozen=True, slots=True)
 class VariantReport:
-    """One variant. Only the trial's counts compare variants fairly, since the best one is also sent later."""
+    """The counts of users and opens of one variant. Only the trial's counts compare variants fairly, since the best one
+    is also sent later.
+    """
 
     title: str
     users: int
@@ -165,21 +167,27 @@ class BroadcastInfo:
 
 
 def _waiting(progress: BroadcastProgress) -> int:
-    """Each member ends with one receipt, or once queued, with one for each device."""
+    """Counts the released users, or their devices, that have no final receipt yet. Each member ends with one receipt,
+    or once queued, with one for each device.
+    """
     left_out, queued = progress.members - progress.selected, progress.queued
     ended = sum(progress.receipts.get(status, 0) for status in ("sent", "failed", "skipped", "expired"))
     return max(0, left_out + progress.released - queued.users + queued.devices - ended)
 
 
 def _skipped_by(progress: BroadcastProgress) -> dict[str, int]:
-    """The most frequent reason first. What an earlier release has counted is among the others."""
+    """Returns the number of skipped receipts for each reason, the most frequent first. What an earlier release has
+    counted is under `OTHER`.
+    """
     counts = Counter(progress.skipped_by)
     counts[OTHER] += progress.receipts.get(ReceiptStatus.SKIPPED, 0) - counts.total()
     return dict((+counts).most_common())
 
 
 def with_counts(run: BroadcastRun, steps: Sequence[Step]) -> list[Step]:
-    """A user's ``steps``, with what the broadcast as a whole says of them. Senders record only failures by user."""
+    """Returns a user's ``steps`` in order, completed with what the broadcast's counts and its cancellation imply.
+    Senders record only failures by user.
+    """
     steps = sorted(steps, key=lambda step: step.at)
     if run.is_cancelled and steps and steps[-1].status == HELD:
         return [*steps, Step(steps[-1].at, ReceiptStatus.SKIPPED, "the broadcast was cancelled")]
@@ -215,7 +223,9 @@ def state_of(run: BroadcastRun) -> BroadcastState:
 
 
 def step_before_release(run: BroadcastRun, member: AudienceMember, category: Category | None, now: float) -> Step:
-    """Why the limiter has decided nothing for ``member``. Nothing is stored by user, so the assignment is repeated."""
+    """Returns a step that explains why the limiter has decided nothing for ``member``. Nothing is stored by user, so
+    the assignment is repeated.
+    """
     began, state = created_at(run.id), state_of(run)
     assigner = run.assigner(category, began)
     slot = assigner.slot_of(member)

@@ -56,7 +56,9 @@ class BroadcastRun:
 
     @classmethod
     def of(cls, id: str, setup: Mapping[str, Row]) -> BroadcastRun | None:
-        """None if there is no such broadcast. Its ``progress.step`` is 0 until a pusher has started it."""
+        """Reads the broadcast ``id`` from rows of the setup table, or returns None if there is none. Its
+        ``progress.step`` is 0 until a pusher has started it.
+        """
         broadcast = parse_row(setup.get(broadcast_key(id)), Broadcast.from_json)
         if broadcast is None:
             return None
@@ -84,7 +86,7 @@ class BroadcastRun:
         self.save(changes)
 
     def wait_for_senders(self, changes: Changes, now: float) -> None:
-        """Looks again later, and the less often the longer nothing moves."""
+        """Schedules the next step after a delay, which grows the longer nothing has moved."""
         self.proceed(changes, now, at=now + min(WAIT_S_MAX, max(WAIT_S_MIN, (now - self.progress.moved) / 4)))
 
     def _store(self, changes: Changes) -> None:
@@ -93,20 +95,23 @@ class BroadcastRun:
             set_timer(changes, created_at(self.id) + KEPT_S, deletion(SETUP_TABLE, key))
 
     def schedule(self, changes: Changes, now: float) -> None:
-        """Waits for the time of its id."""
+        """Stores the broadcast as scheduled, and sets a timer for its next step at the time in its id."""
         self._store(changes)
         self.progress.is_scheduled, self.progress.waits_until = True, self.broadcast.at
         self.proceed(changes, now, at=created_at(self.id))
 
     def start(self, changes: Changes, now: float, template: Template | None = None) -> None:
-        """``template`` is that of the first variant, which inboxes show."""
+        """Stores the broadcast, puts it into its audience's inbox, and asks for its next step. ``template`` is that of
+        the first variant, which inboxes show.
+        """
         self._store(changes)
         self.progress.is_scheduled, self.progress.waits_until = False, None
         put_for_audience(changes, self.broadcast.audience, self.id, self.broadcast.variants[0], template)
         self.proceed(changes, now)
 
     def replace_older(self, changes: Changes, entries: Iterable[InboxEntry], now: float) -> None:
-        """Marks the one of the audience's inbox ``entries`` that this broadcast replaces, if it may still wake users.
+        """Marks the newest older broadcast in ``entries`` with the same collapse key as replaced, if it may still wake
+        users.
 
         It must share its category too, because a user may lack consent to one category and not to another.
         """
@@ -206,7 +211,7 @@ class BroadcastRun:
         return variant
 
     def _note(self, slot: Slot, is_held_out: bool) -> str:
-        """The reasons for a variant and an hour, for ``why``."""
+        """Returns the text with which ``why`` explains the choice of a user's variant and hour."""
         if self.broadcast.has_trial and not slot.after_trial:
             return "a random variant, in the trial"
         reasons = []
@@ -219,7 +224,7 @@ class BroadcastRun:
         return ("held out: " if is_held_out else "") + ", ".join(reasons)
 
     def count(self, changes: Changes, receipts: Mapping[str, int], openers: Sequence[str], rows: OutcomeRows) -> None:
-        """Adds the numbers of ``receipts`` by status, and the opens of ``openers``."""
+        """Adds the numbers of ``receipts`` by status, and the opens of ``openers``, to the progress, and saves it."""
         progress = self.progress
         for status, count in receipts.items():
             progress.receipts[status] = progress.receipts.get(status, 0) + count
@@ -250,7 +255,9 @@ class OutcomeRows:
         self._users_by_counts[is_held_out, outcomes.assigned, outcomes.opened] += 1
 
     def open(self, user: str, is_held_out: bool, id: str) -> int | None:
-        """See `UserOutcomes.open`."""
+        """Counts that ``user`` has opened the broadcast ``id``. Returns the user's variant, or None if the open does
+        not count.
+        """
         if user_key(user) not in self._rows:
             return None
         outcomes = self._take(user, is_held_out)
@@ -267,7 +274,7 @@ class OutcomeRows:
         return outcomes
 
     def save(self, changes: Changes) -> None:
-        """Call it once."""
+        """Writes the changed rows of users and the new sum to ``changes``. Call it only once."""
         for key, outcomes in self._changed.items():
             changes.put(OUTCOMES_TABLE, key, outcomes.to_json())
         for (is_held_out, assigned, opened), users in self._users_by_counts.items():

@@ -78,7 +78,7 @@ _BY_EDITING = _Remedies(
 
 @dataclass(frozen=True, slots=True)
 class UserList:
-    """Each user's score, or None, and the number of the line that was taken for a header.
+    """A parsed list of users: each user's score, or None, and the number of the line that was taken for a header.
 
     ``guess`` is what may have been misread in a way that yields other users, if anything.
     """
@@ -113,10 +113,11 @@ def parse_user_list(
     encoding: str | None = None,
     has_options: bool = True,
 ) -> UserList:
-    """Raises `BadRequest`. ``header`` says whether the first row is one; by default it is recognised.
+    """Parses a file with one user in each line, or CSV with optional scores. Raises `BadRequest`.
 
-    ``column`` and ``score_column`` are titles in the header. Without a header, a second column is the score.
-    Errors name the command line's options as remedies, unless ``has_options`` is false.
+    ``header`` says whether the first row is one; by default it is recognised. ``column`` and ``score_column`` are
+    titles in the header. Without a header, a second column is the score. Errors name the command line's options as
+    remedies, unless ``has_options`` is false.
     """
     remedies = _BY_OPTIONS if has_options else _BY_EDITING
     text, code_page = _decode(content, encoding, remedies)
@@ -231,7 +232,7 @@ def decode_list(content: bytes, encoding: str | None) -> str:
 
 
 def _decode(content: bytes, encoding: str | None, remedies: _Remedies) -> tuple[str, str | None]:
-    """The text, and ``encoding`` if the text depends on it."""
+    """Decodes a list. Returns its text, and ``encoding`` if the text depends on it. Raises `BadRequest`."""
     if len(content) > LIST_BYTES_MAX:
         raise BadRequest(f"it has more than {LIST_BYTES_MAX >> 20} MiB: split it, and add each part")
     check_is_text(content)

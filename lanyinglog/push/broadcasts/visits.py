@@ -46,7 +46,9 @@ def in_zone(visits: Visits, zone: str) -> Visits:
 
 @lru_cache(maxsize=4_096)  # a broadcast asks the same for many users
 def _hours_ahead(zone: str, day: int) -> int:
-    """Rounded down, so that a user is rather woken half an hour early than late."""
+    """Returns by how many hours the clock of ``zone`` is ahead of UTC on ``day``. It rounds down, so that a user is
+    rather woken half an hour early than late.
+    """
     return (local_time(day * DAY_S, zone).utcoffset() or timedelta()) // timedelta(hours=1)
 
 

@@ -30,7 +30,10 @@ def wave_prefix(id: str) -> str:
 
 
 def put_waves(changes: Changes, id: str, users_by_slot: Mapping[Slot, Sequence[str]], *, number: int) -> None:
-    """Each key has its own ``number``, counting up: pass how many users all earlier waves have."""
+    """Writes the users of each slot to the waves table, in rows of up to `WAVE_USERS_MAX`.
+
+    Each key has its own ``number``, counting up: pass how many users all earlier waves have.
+    """
     for slot, users in users_by_slot.items():
         for start in range(0, len(users), WAVE_USERS_MAX):
             key = f"{wave_prefix(id)}{slot.after_trial:d}.{slot.due:011d}.{number:010d}"
@@ -39,7 +42,7 @@ def put_waves(changes: Changes, id: str, users_by_slot: Mapping[Slot, Sequence[s
 
 
 def wave_of(row: Row) -> Wave:
-    """A malformed row is a wave without users, so that it is removed."""
+    """Parses a row of the waves table. A malformed row is a wave without users, so that it is removed."""
 
     def read(value: Mapping[str, Any]) -> Wave:
         users = value["users"]

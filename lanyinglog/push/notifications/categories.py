@@ -91,7 +91,7 @@ class Category:
         )
 
     def quiet_for(self, own: QuietHours | None) -> tuple[QuietHours, ...]:
-        """The quiet hours that hold it for a user whose own are ``own``."""
+        """The quiet hours that apply to this category for a user whose own quiet hours are ``own``."""
         return () if self.ignore_quiet else tuple(filter(None, (self.quiet, own)))
 
     def to_json(self) -> dict[str, Any]:
@@ -125,6 +125,8 @@ def category_in(setup: Mapping[str, Row], name: str | None) -> Category | None:
 
 
 def vendor_settings(setup: Mapping[str, Row], category: str | None, provider: str, kind: str) -> dict[str, str]:
-    """What ``category`` is called at ``provider``, by rows of the setup table."""
+    """Returns the vendor's settings for ``category`` at ``provider``, such as its channel, from rows of the setup
+    table.
+    """
     rules = category_in(setup, category)
     return {} if rules is None else settings_for(rules.vendor, provider, kind)

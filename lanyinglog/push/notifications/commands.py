@@ -37,23 +37,26 @@ def command(type: CommandType, user: str, **fields: Any) -> PushMessage:
 
 
 def record(user: str, receipt: bytes) -> PushMessage:
-    """`command` for a sender's ``receipt``, which is JSON already."""
+    """Returns the command that records a sender's ``receipt``, which is JSON already, in the history of ``user``."""
     payload = b'{"type":"record","user":%s,"receipt":%s}' % (encode_json(user), receipt)
     return PushMessage(COMMANDS_TOPIC, payload, user_key(user).encode())
 
 
 def token_expiry(device: str, *, final: bool = False) -> PushMessage:
-    """The one command that is not about a user, and so does not name one who may have been forgotten."""
+    """Returns the command that expires the row of ``device`` in the tokens table.
+
+    It is the one command that is not about a user, and so does not name one who may have been forgotten.
+    """
     payload = compact_json({"type": CommandType.EXPIRE_TOKEN, "device": device, **({"final": True} if final else {})})
     return PushMessage(COMMANDS_TOPIC, payload, f"@{device}".encode())
 
 
 def visit(user: str) -> PushMessage:
-    """Says that ``user`` has the app open now, for learning the best hour."""
+    """Returns the message which says that ``user`` has the app open now, for learning the best hour."""
     user_key(user)
     return PushMessage(VISITS_TOPIC, b"{}", user.encode())
 
 
 def visits_deletion(user: str) -> PushMessage:
-    """Asks their writer to delete what was learned about ``user``."""
+    """Returns the message that asks the writer of visits to delete what was learned about ``user``."""
     return PushMessage(VISITS_TOPIC, compact_json({"forget": True}), user.encode())

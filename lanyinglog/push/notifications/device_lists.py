@@ -62,7 +62,9 @@ _NOT_ASCII = re.compile(r"[ -~]?[^\x00-\x7f]+[ -~]?")
 
 
 class _RoundedNumbers:
-    """Notices a column whose long numbers all end in zeros. One alone may do so by chance."""
+    """Notices a column that a spreadsheet has rounded, because its long numbers all end in zeros. One alone may do so
+    by chance.
+    """
 
     def __init__(self, what: str) -> None:
         self._what = what
@@ -202,7 +204,9 @@ class DeviceList:
             raise BadRequest(f"it is not valid {codec.upper()} after line {number}: save it as UTF-8") from None
 
     def _check_encoding(self, codec: str) -> None:
-        """Bytes may be valid both in UTF-8 and in a code page."""
+        """Raises `BadRequest` if the text that was read suggests another encoding than ``codec``. Bytes may be valid
+        both in UTF-8 and in a code page.
+        """
         sample = " ".join(self._sample)
         if codec == "utf-8" and self._encoding is None:
             if chinese := spreadsheets.as_gbk_by_chance(sample.encode()):
@@ -270,7 +274,10 @@ class DeviceList:
             self.warnings.append(f"users are read from the column {users!r:.99}; ignored: {', '.join(ignored):.300}")
 
     def _token_columns(self, number: int, cells: Sequence[str], titles: Sequence[str], *, taken: set[int]) -> list[int]:
-        """Even the title token wins over no other: it may be a session's token, or only that of one platform."""
+        """Returns the positions of the tokens' column, and raises `BadRequest` unless exactly one title fits.
+
+        Even the title token wins over no other: it may be a session's token, or only that of one platform.
+        """
         if self._token_title is not None:
             columns = [at for at, title in enumerate(titles) if title == self._token_title]
         else:
@@ -286,7 +293,10 @@ class DeviceList:
 
     # ------------------------------------------------------------------------------------------------------------ rows
     def _new_device(self, number: int, cells: list[str]) -> ImportedDevice | None:
-        """None for a row that is left out, or repeats an earlier one."""
+        """Returns the device in a row, or None if the row is left out or repeats an earlier one.
+
+        Raises `BadRequest`.
+        """
         row = self._row(cells)
         if (cause := self._why_left_out(row, cells)) is None:
             device = self._device(number, row)
@@ -297,7 +307,9 @@ class DeviceList:
         return None
 
     def _inactive_device(self, row: Mapping[str, str]) -> ImportedDevice | None:
-        """Its user and address, if it has them. An inactive row need not be valid."""
+        """Returns a device with only the user and address of an inactive row, or None if it lacks them. An inactive row
+        need not be valid.
+        """
         with suppress(BadRequest, KeyError):
             token = _token(row)
             if isinstance(address := token if isinstance(token, str) else token["endpoint"], str):
@@ -372,13 +384,17 @@ class DeviceList:
 
 
 def _is_of_person(title: str) -> bool:
-    """In a table of devices, a plain ``id`` or ``name`` is the device's."""
+    """Whether a column with this ``title`` names the device's user. In a table of devices, a plain ``id`` or ``name``
+    is the device's.
+    """
     is_own = title in ("name", "names") or spreadsheets.ROW_TITLE.fullmatch(title)
     return not is_own and bool(spreadsheets.USER_TITLE.fullmatch(title) or spreadsheets.OWNER_TITLE.fullmatch(title))
 
 
 def _token(row: Mapping[str, str]) -> Any:
-    """A browser's subscription is JSON in one cell, or an endpoint with its keys in two others."""
+    """Returns the token in a row: text, or a browser's subscription as a mapping. A browser's subscription is JSON in
+    one cell, or an endpoint with its keys in two others.
+    """
     token = row["token"]
     if token.startswith("{"):
         try:

@@ -38,7 +38,9 @@ StateReader = Callable[[str], bool]
 
 
 def state_columns(header: Sequence[str], active: Sequence[str], warn: Callable[[str], None]) -> dict[int, StateReader]:
-    """``active`` has the operator's ``TITLE=VALUE`` for active devices, where the value ``*`` is any."""
+    """Returns a reader for each column of ``header`` that says whether a device is active, by position. ``active`` has
+    the operator's ``TITLE=VALUE`` for active devices, where the value ``*`` is any.
+    """
     titles, columns = [title_of(cell) for cell in header], dict[int, StateReader]()
     for at, title in enumerate(titles):
         for pattern, on, off in _READINGS:

@@ -38,9 +38,10 @@ class Explanation:
     def of(
         cls, user: str, id: str, zone: str | None, steps: Iterable[Step], *, in_inbox: bool, broadcast: bool = False
     ) -> Self:
-        """From the planner's steps and the limiter's. A sender's answer comes last among those of a millisecond.
+        """Builds an explanation from the planner's and the limiter's ``steps``, which it puts in order.
 
-        A report has the time of its message, which precedes the first decision while the planner is behind.
+        A sender's answer comes last among the steps of a millisecond. A report has the time of its message, which
+        precedes the first decision while the planner is behind.
         """
         steps = list(steps)
         first_at = min((step.at for step in steps if step.status not in _FROM_APPS), default=0.0)
@@ -53,7 +54,7 @@ class Explanation:
 
     @property
     def summary(self) -> str:
-        """The same line as ``str`` gives."""
+        """The explanation in one line, as ``str`` gives it."""
         return str(self)
 
     @property

@@ -94,7 +94,7 @@ class CapCounts:
         return cls(woken, Decisions.from_json(value))
 
     def take(self, category: str, cap: Cap, now: float) -> bool:
-        """Counts one more notification, unless that would exceed ``cap``.
+        """Counts one more notification of ``category``, unless that would exceed ``cap``. Returns whether it did.
 
         Times ahead of ``now`` count too: they are from a pusher whose clock is ahead.
         """

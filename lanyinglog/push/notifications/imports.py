@@ -45,7 +45,9 @@ class ImportedDevice(NamedTuple):
 
     @classmethod
     def of(cls, fields: object, kinds: Mapping[str, str]) -> ImportedDevice:
-        """Checks a mapping of `IMPORT_FIELDS`. ``kinds`` are those of the cluster's providers. Raises `BadRequest`."""
+        """Builds a device from a mapping of `IMPORT_FIELDS`, which it checks. ``kinds`` are those of the cluster's
+        providers. Raises `BadRequest`.
+        """
         if not isinstance(fields, Mapping):
             raise BadRequest("a device is an object with user, provider and token, and optionally zone and language")
         if unknown := [name for name in fields if name not in IMPORT_FIELDS]:
@@ -67,17 +69,19 @@ class ImportedDevice(NamedTuple):
         )
 
     def to_json(self) -> dict[str, Any]:
-        """What `of` takes."""
+        """The device as a mapping of `IMPORT_FIELDS`, which `of` reads back."""
         token = {"endpoint": self.token, "keys": self.keys} if self.keys else self.token
         return dict(zip(IMPORT_FIELDS, (self.user, self.provider, token, self.zone, self.language), strict=True))
 
     @property
     def address(self) -> tuple[str, str]:
-        """What all its spellings have in common."""
+        """The provider and the usual spelling of the token, which all spellings of the device have in common."""
         return self.provider, usual_spellings(self.provider, self.token)[0]
 
     def messages(self, *, is_openid: bool = False) -> tuple[list[Change], PushMessage]:
-        """The puts that name its owner, and the command. They must be published atomically."""
+        """Returns the puts that name the device's owner, and the command that imports it. They must be published
+        atomically.
+        """
         user, provider, token, keys, zone, language = self
         owners = owner_puts(provider, token, user, is_given=is_openid)
         fields = {"provider": provider, "token": token, "keys": keys or None, "zone": zone, "language": language}
@@ -85,7 +89,9 @@ class ImportedDevice(NamedTuple):
 
 
 def _check_undamaged(token: str, kind: str) -> None:
-    """An app's token comes straight from its platform. One in a list has been through exports and spreadsheets."""
+    """Raises `BadRequest` if ``token`` looks damaged: made a number, missing, quoted or cut. An app's token comes
+    straight from its platform. One in a list has been through exports and spreadsheets.
+    """
     if _AS_NUMBER.fullmatch(token):
         raise BadRequest(made_a_number("token", token))
     if NO_VALUE.fullmatch(token) or _NO_TOKEN.fullmatch(token):

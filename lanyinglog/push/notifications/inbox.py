@@ -66,7 +66,7 @@ class InboxEntry:
         return created_at(self.id)
 
     def in_language(self, wanted: tuple[str, ...]) -> Self:
-        """The entry for a user who has the languages ``wanted``."""
+        """The entry with its texts in the language that best suits a user who has the languages ``wanted``."""
         with suppress(*MALFORMED):
             if self.languages and (language := best_language(wanted, tuple(self.languages))):
                 texts = {name: self.languages[language].get(name) for name in _TRANSLATED}
@@ -74,7 +74,7 @@ class InboxEntry:
         return self
 
     def to_json(self) -> dict[str, Any]:
-        """What the user is shown."""
+        """The fields of the entry that the user is shown, for JSON."""
         shown = {name: one for name, one in self.notification.to_json().items() if name in _SHOWN}
         broadcast = self.audience is not None
         return {"id": self.id, **shown, "created": self.created_at, "read": self.read, "broadcast": broadcast}
@@ -92,7 +92,7 @@ def entry_of(row: Row) -> InboxEntry | None:
 
 
 def inbox_prefix(user: str) -> str:
-    """Begins the keys of a user's own rows. The id follows."""
+    """The prefix of the keys of a user's own rows in the inbox table. The id follows it."""
     return f"{user_key(user)}."
 
 
@@ -170,7 +170,10 @@ class InboxIndex:
         return bool(self.marks.get(id, 0) & Mark.READ.value)
 
     def unread_ids(self, broadcasts: Sequence[InboxEntry], now: float) -> list[str]:
-        """The unread entries of the inbox that has these ``broadcasts`` too. It needs none of the user's own rows."""
+        """The ids of the inbox's unread entries, including these ``broadcasts``.
+
+        It needs none of the user's own rows.
+        """
         keys = {id: key for key, id in self.collapse.items()}
         keys |= {one.id: one.notification.collapse or one.id for one in broadcasts}
         newest = {keys.get(id, id): id for id in sorted({*self.ids, *keys})}
@@ -195,7 +198,9 @@ class InboxIndex:
         return gone + excess
 
     def remove(self, ids: list[str]) -> None:
-        """Marks stay, because a wake-up may still be due."""
+        """Removes ``ids`` from the index, with their collapse keys and waits. Their marks stay, because a wake-up may
+        still be due.
+        """
         if ids:
             gone = set(ids)
             self.ids = [id for id in self.ids if id not in gone]

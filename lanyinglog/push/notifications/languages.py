@@ -46,7 +46,9 @@ def best_language(wanted: tuple[str, ...], available: tuple[str, ...]) -> str | 
 
 
 def _nearest(tag: str, available: Iterable[str]) -> str | None:
-    """The script counts most, and then the region. A text for no region is better than one for another."""
+    """Returns the tag in ``available`` that is nearest to ``tag``, or None if none has its language. The script counts
+    most, and then the region. A text for no region is better than one for another.
+    """
     language, script, region = _parts(tag)
 
     def nearness(other: str) -> tuple[bool, ...]:

@@ -44,7 +44,9 @@ class _PlannerInput(NamedTuple):
 
 
 class PlannerRound:
-    """Parses ``messages``. The caller reads the rows `keys` and then `further_keys`, and passes all to `plan`."""
+    """One transaction of the planner, over ``messages``. The caller reads the rows `keys` and then `further_keys`, and
+    passes all to `plan`.
+    """
 
     def __init__(self, messages: Sequence[LoggedMessage], *, why_for_old_clients: bool = False) -> None:
         self._why_for_old_clients = why_for_old_clients
@@ -93,7 +95,9 @@ class PlannerRound:
             self.keys.add_rules(one.notification)
 
     def further_keys(self, rows: RowsByTable) -> RowKeys:
-        """The rows that only those of `keys` can name: older steps, memberships for broadcasts, owners of devices."""
+        """Returns the keys for a second read, which depend on the ``rows`` of the first: older steps, memberships for
+        broadcasts, and owners of devices.
+        """
         keys, touched = RowKeys(), defaultdict[str, list[str]](list)
         for one in self._inputs:
             if one.id is not None:
@@ -165,7 +169,9 @@ def _refuse(one: _PlannerInput, flaw: str, changes: Changes, now: float) -> None
 
 
 def _expire_token(device: str, rows: RowsByTable, changes: Changes, now: float, *, is_final: bool) -> None:
-    """A newer registration keeps the row, and sets another timer when it is removed itself."""
+    """Deletes an old row of the tokens table if ``is_final``, and otherwise sets a timer that does so after a grace
+    period. A newer registration keeps the row, and sets another timer when it is removed itself.
+    """
     row = rows[names.TOKENS_TABLE].get(device)
     if row is None or registered_at(row) / 1e9 + SILENT_S_MAX > now:
         return

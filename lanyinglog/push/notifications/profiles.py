@@ -98,7 +98,7 @@ def _renamed(preferences: Preferences, rename: Callable[[str], str]) -> Preferen
 
 
 def check_choices(choices: Mapping[str, Any]) -> Mapping[str, Any]:
-    """``choices`` for `Preferences.updated`. Raises `BadRequest` if one is invalid or unknown."""
+    """Returns ``choices``, checked for `Preferences.updated`. Raises `BadRequest` if one is invalid or unknown."""
     for name in choices:
         if name not in _READERS:
             raise BadRequest(f"there is no preference {name!r:.99}: there are {', '.join(_READERS)}")
@@ -179,7 +179,9 @@ class Device:
         )
 
     def to_json(self) -> dict[str, Any]:
-        """What a user or an operator is shown. The token and the keys would let them send to the device."""
+        """The fields of the device that a user or an operator is shown. The token and the keys are left out, because
+        they would let them send to it.
+        """
         registered = self.registered // 1_000_000 / 1_000
         return {
             "id": self.id,
@@ -208,19 +210,24 @@ class Device:
 
 
 def address_of(device: Device) -> tuple[str, str]:
-    """What all spellings of a device have in common."""
+    """The provider and the usual spelling of the token, which all spellings of a device have in common."""
     return device.provider, usual_spellings(device.provider, device.token)[0]
 
 
 def succeeding(earlier: Device, later: Device) -> Device:
-    """``later``, which has the same address, with the latest secrets and ids of ``earlier``."""
+    """Returns ``later``, a new registration of the same address, with the latest secrets and ids of ``earlier``
+    added.
+    """
     aliases = [id for id in dict.fromkeys((*earlier.aliases, earlier.id, *later.aliases)) if id != later.id]
     secrets, language = (*earlier.secrets, *later.secrets), later.language or earlier.language
     return replace(later, secrets=secrets[-SECRETS_MAX:], aliases=tuple(aliases[-ALIASES_MAX:]), language=language)
 
 
 def _one_for_each_address(devices: Iterable[Device]) -> dict[str, Device]:
-    """By id. ``devices`` are in the order of their registrations; earlier releases stored one for each spelling."""
+    """Merges the ``devices`` that have the same address, and returns the result by id.
+
+    ``devices`` are in the order of their registrations. Earlier releases stored one for each spelling.
+    """
     found: dict[tuple[str, str], Device] = {}
     for device in devices:
         earlier = found.pop(address := address_of(device), None)
@@ -230,8 +237,9 @@ def _one_for_each_address(devices: Iterable[Device]) -> dict[str, Device]:
 
 @dataclass(slots=True)
 class Profile:
-    """``applied`` is the timestamp of the last command that a client may wait for. ``expiry`` is its timer's time.
+    """A user's preferences and devices, which are one row of the users table.
 
+    ``applied`` is the timestamp of the last command that a client may wait for. ``expiry`` is its timer's time.
     ``chose_zone`` says that the zone is the user's choice, which no device's zone replaces. ``removals`` has the number
     of a day, and how many devices were removed on it.
     """
@@ -247,11 +255,13 @@ class Profile:
         return Profile(self.preferences, dict(self.devices), self.applied, self.expiry, self.chose_zone, self.removals)
 
     def removals_on(self, now: float) -> int:
-        """On the day of ``now``, in UTC."""
+        """How many devices were removed on the day of ``now``, in UTC."""
         return self.removals[1] if self.removals is not None and self.removals[0] == now // DAY_S else 0
 
     def languages(self, device: Device | None = None) -> tuple[str, ...]:
-        """The user's choice, and then the language of ``device``. For the inbox, that of the newest device with one."""
+        """The languages to try, in order: the user's choice, and then that of ``device``. For the inbox, the second is
+        that of the newest device with one.
+        """
         device = device or next((one for one in reversed(self.devices.values()) if one.language), None)
         return tuple(filter(None, (self.preferences.language, device.language if device else None)))
 
@@ -288,9 +298,10 @@ def profile_of(row: Row | None) -> Profile:
 
 
 def shared_profile_of(row: Row | None) -> Profile:
-    """`profile_of` for the pusher's stages, which read a row in turn. It is parsed once, so nobody may change it.
+    """Returns the profile in ``row``, from a cache that the pusher's stages share. Nobody may change it.
 
-    The cache is keyed by the bytes that have just been read, and so is never stale.
+    The stages read a row in turn, and so it is parsed once. The cache is keyed by the bytes that have just been read,
+    and so is never stale.
     """
     return profile_of(row) if row is None or len(row.value) > CACHED_BYTES_MAX else _parse_profile(row.value)
 

@@ -26,7 +26,7 @@ _SPANS_MAX = 16
 
 
 class QuietHours(NamedTuple):
-    """From ``start`` until before ``end``, in seconds after midnight. It may span midnight."""
+    """A daily span from ``start`` until before ``end``, in seconds after midnight. It may span midnight."""
 
     start: int
     end: int
@@ -72,7 +72,11 @@ def check_zone(name: object) -> str:
 
 
 def _iana_name(name: str) -> str:
-    """Only such names are stored, because earlier pushers take any other for UTC."""
+    """Translates an offset like ``GMT+08:00``, or a phone's name for a zone, into an IANA name. Any other ``name`` is
+    returned as it is.
+
+    Only IANA names are stored, because earlier pushers take any other for UTC.
+    """
     if (offset := _OFFSET.fullmatch(name)) is None:
         return _SAME_CLOCK.get(name, name)
     sign, hours, minutes = offset.groups("00")

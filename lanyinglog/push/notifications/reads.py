@@ -16,7 +16,7 @@ RowsByTable = Mapping[str, Mapping[str, Row]]
 
 
 class LoggedMessage(Protocol):
-    """A job."""
+    """The fields of a consumer's job that the planner and the limiter read."""
 
     seq: int
     timestamp: int
@@ -26,7 +26,7 @@ class LoggedMessage(Protocol):
 
 
 class RowKeys(defaultdict[str, set[str]]):
-    """Keys, by table."""
+    """The keys of the rows to read, by table."""
 
     def __init__(self) -> None:
         super().__init__(set)

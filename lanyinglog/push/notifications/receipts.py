@@ -15,7 +15,9 @@ from lanyinglog.push.transaction import Changes, PushMessage
 
 
 class ReceiptStatus(StrEnum):
-    """*Sent* means that the provider took it. *Delivered* and *opened* come from the app, once for each user."""
+    """What became of a notification. *Sent* means that the provider took it. *Delivered* and *opened* come from the
+    app, once for each user.
+    """
 
     SENT = "sent"
     DELIVERED = "delivered"
@@ -26,9 +28,10 @@ class ReceiptStatus(StrEnum):
 
 
 class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One message of `RECEIPTS_TOPIC`. ``at`` is in seconds. Without ``device``, it is about all of the user's.
+    """What became of a notification, as one message of `RECEIPTS_TOPIC`.
 
-    ``action`` is the id of the button with which the user has opened it.
+    ``at`` is in seconds. Without ``device``, it is about all of the user's devices. ``action`` is the id of the button
+    with which the user has opened it.
     """
 
     id: str
@@ -51,7 +54,7 @@ class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
         return receipt
 
     def add_to(self, changes: Changes) -> bytes:
-        """Returns the payload of its message."""
+        """Adds the receipt's message to ``changes``, and returns its payload."""
         payload = encode_json(
             msgspec.structs.replace(self, at=round(self.at, 3), reason=self.reason and clip(self.reason))
         )

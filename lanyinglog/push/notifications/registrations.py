@@ -69,7 +69,10 @@ def registration_batch(
 
 
 def if_known(check: Callable[[str], str], value: str | None, warn: Callable[[str], None]) -> str | None:
-    """The zone or language that a platform has given. An odd one must not cost its user all notifications."""
+    """Returns the zone or language ``value`` as ``check`` spells it, or warns and returns None if ``check`` refuses it.
+
+    An odd value from a platform must not cost its user all notifications.
+    """
     try:
         return check(value) if isinstance(value, str) else value
     except BadRequest as error:

@@ -20,7 +20,9 @@ from lanyinglog.push.notifications.wakes import Wake
 
 
 class Rendering:
-    """Renders each language once. A notification without a template has only the language None."""
+    """Renders one notification from its template, once for each language. A notification without a template has only
+    the language None.
+    """
 
     def __init__(self, notification: Notification, setup: Mapping[str, Row]) -> None:
         self._notification = notification
@@ -41,7 +43,7 @@ class Rendering:
         return None
 
     def language_for(self, profile: Profile, device: Device | None = None) -> str | None:
-        """That of ``device``, or else of the inbox."""
+        """The template's language for ``device``, or without one for the user's inbox. None if there is no template."""
         return None if self._template is None else self._template.language_for(profile.languages(device))
 
     def shown(self, language: str | None) -> Notification:

@@ -16,7 +16,9 @@ _SPAN = 1 << 32
 
 
 class RepeatedTokens:
-    """With ``keep_first``, the first of a user's rows for a device decides. ``kinds`` are those of the providers."""
+    """Remembers the rows of a device list, to find those that repeat or contradict an earlier one. With ``keep_first``,
+    the first of a user's rows for a device decides. ``kinds`` are those of the providers.
+    """
 
     def __init__(self, kinds: Mapping[str, str], *, keep_first: bool) -> None:
         self._keep_first = keep_first
@@ -36,7 +38,9 @@ class RepeatedTokens:
         return bool(self._active)
 
     def add_active(self, line: int, device: ImportedDevice) -> bool:
-        """Whether ``device`` is new. Raises `BadRequest` for a contradiction."""
+        """Notes an active row, and returns whether its ``device`` is new. Raises `BadRequest` if it contradicts an
+        earlier row.
+        """
         address, user = device.address, hash(device.user) % _SPAN
         key, fields = hash(address), hash((device.zone, device.language, *sorted(device.keys.items()))) % _SPAN
         if key in self._active:
@@ -58,7 +62,9 @@ class RepeatedTokens:
         return True
 
     def add_inactive(self, line: int, device: ImportedDevice) -> None:
-        """Raises `BadRequest` if it was active for this user. Another user may well have the device now."""
+        """Notes an inactive row. Raises `BadRequest` if the device was active for this user. Another user may well have
+        the device now.
+        """
         address = device.address
         first = self._active.get(hash(address))
         if first is not None and first // _SPAN**2 == hash(device.user) % _SPAN and not self._keep_first:

@@ -36,7 +36,9 @@ def skipped(reason: str) -> Objection:
 
 
 def lacks_consent(preferences: Preferences, category: Category | None) -> Objection | None:
-    """The only rule that also keeps a notification out of the inbox."""
+    """Returns an objection if the user has not consented to ``category``, or strict categories refuse it. It is the
+    only rule that also keeps a notification out of the inbox.
+    """
     if category is not None and category.is_refused:
         return skipped(f"the category {category.name} is not set, and categories are strict")
     if category is None or (answer := preferences.consent.get(category.name, None if category.opt_in else True)):
@@ -70,12 +72,15 @@ def objection_to(
 
 
 def cap_of(notification: Notification, category: Category | None) -> Cap | None:
-    """A silent notification disturbs nobody, so it has none."""
+    """Returns the cap that applies to ``notification``, if any.
+
+    A silent notification disturbs nobody, so it has none.
+    """
     return None if category is None or notification.silent else category.cap
 
 
 def usable_devices(profile: Profile, providers: Sequence[str] | None = None) -> list[Device]:
-    """``providers`` are those of a notification."""
+    """The user's devices that are not suspended. If a notification names ``providers``, only their devices count."""
     devices = profile.devices.values()
     return [one for one in devices if one.suspended is None and (providers is None or one.provider in providers)]
 

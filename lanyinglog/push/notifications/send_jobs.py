@@ -64,7 +64,7 @@ class Target:
 
 @fixed(frozen=True, slots=True)
 class SendJob:
-    """A message for a provider's senders.
+    """A message that tells a provider's senders to send one notification to some devices.
 
     ``attempt`` counts the earlier attempts for these targets. ``delayed`` says that it has been held on purpose.
     ``overdue`` says that the updates before it, with its collapse key, were replaced before they reached a device.
@@ -98,13 +98,13 @@ class SendJob:
 
     @property
     def queue(self) -> ProviderQueue:
-        """Where it is published. A sender may move it (`push.sending.triage`)."""
+        """The queue to which the job is published. A sender may move it (`push.sending.triage`)."""
         if self.broadcast:
             return ProviderQueue.BULK
         return ProviderQueue.DELAYED if self.delayed else ProviderQueue.URGENT
 
     def message(self, targets: Iterable[Target] | None = None) -> PushMessage:
-        """For its own targets, or for ``targets`` instead."""
+        """The job as a message for its queue's topic, with its own targets or with ``targets`` instead."""
         value = without_none(
             id=self.id,
             notification=self.notification.to_json(),
@@ -125,7 +125,7 @@ class SendJob:
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Self:
-        """Raises one of `rows.MALFORMED`."""
+        """Reads a job from the JSON of its message. Raises one of `rows.MALFORMED`."""
         return cls(
             check_id(value["id"]),
             Notification.from_json(value["notification"]),

@@ -64,6 +64,9 @@ def move_steps(
 
 
 def all_steps(id: str, history: Decisions, own_row: Row | None) -> list[Step]:
-    """Read ``own_row`` after the history row: steps that have moved in between are then in both, and count once."""
+    """Returns the steps of the notification ``id``: those in its ``own_row``, and then those in ``history``.
+
+    Read ``own_row`` after the history row: steps that have moved in between are then in both, and count once.
+    """
     moved = decisions_of(own_row).steps(id)
     return [*moved, *(step for step in history.steps(id) if step not in moved)]

@@ -92,7 +92,7 @@ class Translation:
 
 @dataclass(frozen=True)
 class Template:
-    """Texts by language. Raises `BadRequest` if it is invalid.
+    """The texts of one kind of notification, by language. Raises `BadRequest` if it is invalid.
 
     - ``default``: the language for users who have none of the others
     - ``vendor_ids``: by the name or kind of a provider, the id under which its vendor has approved this template
@@ -136,12 +136,14 @@ class Template:
 
     @cached_property
     def placeholders(self) -> tuple[str, ...]:
-        """Those of all languages."""
+        """The names of the placeholders in the texts of all languages."""
         return tuple(dict.fromkeys(name for texts in self.languages.values() for name in texts.placeholders()))
 
     @cached_property
     def vendor_placeholders(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Those of the title and those of the body, in the language in which Chinese vendors approve templates."""
+        """The placeholders of the title and those of the body, in the language in which Chinese vendors approve
+        templates.
+        """
         texts = self.languages[self.language_for(("zh-CN",))]
         title, body = (tuple(filter(None, _BRACES.findall(text))) for text in (texts.title, texts.body or ""))
         return title, body
@@ -182,7 +184,7 @@ class Template:
         return {"name": self.name, "default": self.default, "languages": languages, "vendor_ids": dict(self.vendor_ids)}
 
     def described(self) -> dict[str, Any]:
-        """What an operator is shown."""
+        """The template's JSON with the names of its arguments, as an operator is shown it."""
         return self.to_json() | {"arguments": list(self.placeholders)}
 
     @classmethod
@@ -217,7 +219,9 @@ def template_of(row: Row | None) -> Template | None:
 
 @lru_cache(maxsize=128)
 def _parsed(encoded: bytes) -> Template | None:
-    """Checking all languages costs far more than filling in one."""
+    """Parses a template's row, or returns None if it is malformed. It is cached, because checking all languages costs
+    far more than filling in one.
+    """
     try:
         return Template.from_json(parse_object(encoded))
     except MALFORMED:

@@ -44,7 +44,7 @@ _SETTING = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,39}")
 
 
 def vendor_categories(value: object) -> VendorCategories:
-    """``value`` with numbers as text, if it has the right shape. Raises `BadRequest`."""
+    """Checks the shape of a category's vendor settings, and returns them with numbers as text. Raises `BadRequest`."""
     if not (isinstance(value, Mapping) and all(isinstance(one, Mapping) for one in value.values())):
         example = '{"vivo": {"category": "ORDER"}}'
         raise BadRequest(f"vendor must have the settings of each provider, like {example}, not {value!r:.99}")
@@ -76,5 +76,5 @@ def check_settings(provider: str, kind: str, settings: Mapping[str, str]) -> Non
 
 
 def settings_for(vendor: VendorCategories, provider: str, kind: str) -> dict[str, str]:
-    """The settings of the provider's name go before those of its kind."""
+    """Returns the settings in ``vendor`` for one provider. Those under its name override those under its kind."""
     return {**vendor.get(kind, {}), **vendor.get(provider, {})}

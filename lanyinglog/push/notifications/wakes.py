@@ -21,9 +21,10 @@ USERS_MAX = 100
 
 @fixed(frozen=True, slots=True)
 class Wake:
-    """``note`` is for `why`, such as the reason for this hour or variant.
+    """A request to wake the devices of ``users`` for one notification.
 
-    ``delayed``, ``overdue`` and ``audience`` are as in `SendJob`.
+    ``note`` is for `why`, such as the reason for this hour or variant. ``delayed``, ``overdue`` and ``audience`` are as
+    in `SendJob`.
     """
 
     id: str
@@ -92,5 +93,5 @@ def wake_users(changes: Changes, wake: Wake, *, at: float | None = None) -> None
 
 
 def counts_deletion(user: str) -> PushMessage:
-    """Asks the limiter, as their only writer, to delete the counts of ``user``."""
+    """Returns the message that asks the limiter, as their only writer, to delete the counts of ``user``."""
     return PushMessage(WAKE_TOPIC, compact_json({"forget": user}), shard_key(user))

@@ -35,14 +35,18 @@ _WRONG_APP = frozenset(("BadTopic", "MissingTopic", "TopicDisallowed"))
 
 
 def collapse_id(content: PushContent) -> str:
-    """A device shows one notification for each value, so without a collapse key this hides a repeated send."""
+    """Returns the value of ``apns-collapse-id``: the collapse key or else the id, hashed if it does not fit. A device
+    shows one notification for each value, so without a collapse key this hides a repeated send.
+    """
     key = content.collapse or content.id
     fits = len(key) <= COLLAPSE_BYTES_MAX and key.isascii() and key.isprintable() and key == key.strip()
     return key if fits else hashlib.sha256(key.encode()).hexdigest()
 
 
 def apple_headers(content: PushContent) -> dict[str, str]:
-    """Those that say how it is delivered. FCM passes the same on. Apple refuses priority 10 for a silent one."""
+    """Returns the APNs headers that say how ``content`` is delivered. FCM passes the same on. Apple refuses priority 10
+    for a silent notification.
+    """
     return {
         "apns-push-type": "background" if content.silent else "alert",
         "apns-priority": "10" if content.urgent and not content.silent else "5",
@@ -52,7 +56,7 @@ def apple_headers(content: PushContent) -> dict[str, str]:
 
 
 def apple_payload(content: PushContent) -> dict[str, Any]:
-    """Without overrides."""
+    """Returns the JSON payload of APNs for ``content``, without the caller's overrides."""
     if content.silent:
         return {"aps": {"content-available": 1}} | content.app_fields
     alert = {"title": content.title} | ({"body": content.body} if content.body else {})

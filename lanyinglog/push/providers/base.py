@@ -78,13 +78,15 @@ class PushContent:
 
     @cached_property
     def app_fields(self) -> dict[str, Any]:
-        """What the app gets besides title and body."""
+        """The fields that the app gets besides title and body, such as the id, the URL and the data."""
         names = ("url", "data", "collapse", "category", "truncated", "image", "actions")
         return {"id": self.id} | {name: value for name in names if (value := getattr(self, name))}
 
     @cached_property
     def all_fields(self) -> dict[str, Any]:
-        """For a device that shows it by itself, as our service worker does."""
+        """The title, body and badge together with `app_fields`, for a device that shows the notification by itself, as
+        our service worker does.
+        """
         texts = {"title": self.title} | ({"body": self.body} if self.body else {})
         return texts | self.app_fields | ({} if self.badge is None else {"badge": self.badge})
 
@@ -154,7 +156,10 @@ SENT = SendResult(Verdict.SENT)
 
 @dataclass(frozen=True, slots=True)
 class ProviderLimits:
-    """``rate_per_s`` counts devices, for each pusher. The operator can change it with ``--rate``."""
+    """How many devices a provider takes in one request and in a second.
+
+    ``rate_per_s`` counts devices, for each pusher. The operator can change it with ``--rate``.
+    """
 
     devices_per_request: int = 1
     rate_per_s: int = 10_000
@@ -220,4 +225,6 @@ class Provider(ABC):
 
     @abstractmethod
     def outcome(self, response: HttpResponse, devices: Sequence[Recipient], now: float) -> Sequence[SendResult]:
-        """One result for each of ``devices``. Decide by codes, never by the text of a message."""
+        """Reads ``response``, and returns one result for each of ``devices``. Decide by codes, never by the text of a
+        message.
+        """

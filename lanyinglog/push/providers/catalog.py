@@ -39,7 +39,7 @@ def installed() -> dict[str, EntryPoint]:
 
 
 def provider_class(name: str) -> type[Provider]:
-    """Imports the provider ``name``. `ConfigError`."""
+    """Imports and returns the class of the provider ``name``. Raises `ConfigError`."""
     points = installed()
     if name not in points:
         raise ConfigError(f"no provider {name!r:.40} is installed: there are {', '.join(points)}")
@@ -53,7 +53,9 @@ def provider_class(name: str) -> type[Provider]:
 
 
 def create_provider(name: str, settings: Mapping[str, Any]) -> Provider:
-    """The provider ``name`` with ``settings``, which people may have edited. `ConfigError`."""
+    """Creates the provider ``name`` after checking its ``settings``, which people may have edited. Raises
+    `ConfigError`.
+    """
     found = provider_class(name)
     options = {option.name: option for option in found.options}
     if unknown := [key for key in settings if key not in options]:

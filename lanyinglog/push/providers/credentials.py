@@ -64,7 +64,9 @@ def _kind_of(key: object) -> str:
 
 
 def service_account(text: str, fields: tuple[str, ...], source: str) -> dict[str, Any]:
-    """The JSON key file of a service account, in which all ``fields`` are text. ``source`` says where to get one."""
+    """Parses the JSON key file of a service account, in which all ``fields`` must be text. Raises `ConfigError`, which
+    names ``source`` as the place to get one.
+    """
     try:
         return _service_account(text.strip(), fields)
     except ValueError as error:

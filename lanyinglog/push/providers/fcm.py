@@ -104,7 +104,7 @@ class Fcm(Provider):
         return HttpRequest(self._send_url, headers, body)
 
     def _message(self, content: PushContent, now: float) -> Mapping[str, Any]:
-        """Without the token, so that the devices of a broadcast share it."""
+        """Builds the FCM message for ``content`` without a token, so that the devices of a broadcast share it."""
         message = {
             # FCM takes only text here, and reserves some keys. So the caller's data is one value, as JSON.
             "data": {name: _as_text(value) for name, value in content.app_fields.items()},
@@ -120,7 +120,9 @@ class Fcm(Provider):
 
 
 def _for_android(content: PushContent, now: float) -> dict[str, Any]:
-    """Android lowers the priority of an app whose urgent messages show nothing, so a silent one is not urgent."""
+    """Builds the ``android`` part of an FCM message. Android lowers the priority of an app whose urgent messages show
+    nothing, so a silent one is not urgent.
+    """
     shown = without_none(
         tag=collapse_id(content),
         sound=content.sound,
@@ -136,7 +138,10 @@ def _for_android(content: PushContent, now: float) -> dict[str, Any]:
 
 
 def _for_apple(content: PushContent) -> dict[str, Any]:
-    """What `Apns` sends, without what FCM adds from ``notification`` and ``data``, which would count twice."""
+    """Builds the ``apns`` part of an FCM message.
+
+    It is what `Apns` sends, without what FCM adds from ``notification`` and ``data``, which would count twice.
+    """
     own = apple_payload(content)
     whole = overridden(own, content.apns_overrides, "id")
     payload = {name: value for name, value in whole.items() if value != own.get(name)}

@@ -17,7 +17,10 @@ KIND_PREFIX = "provider-kind."
 
 
 class NamedKind(NamedTuple):
-    """Devices that were registered before the timestamp ``since`` have tokens of the kind ``former``, if any."""
+    """The kind that a provider's name stands for.
+
+    Devices that were registered before the timestamp ``since`` have tokens of the kind ``former``, if any.
+    """
 
     kind: str
     former: str | None = None

@@ -20,7 +20,9 @@ def overridden(message: Mapping[str, Any], overrides: Mapping[str, Any] | None, 
 
 
 def combined(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:
-    """One patch from two, of which ``second`` wins. Nulls stay, because they have yet to remove something."""
+    """Combines two merge patches into one, in which ``second`` wins. Nulls stay, because they have yet to remove
+    something.
+    """
     both = {**first, **second}
     for name in first.keys() & second.keys():
         if isinstance(first[name], Mapping) and isinstance(second[name], Mapping):
@@ -49,5 +51,7 @@ def _without(patch: Mapping[str, Any], path: Sequence[str]) -> dict[str, Any]:
 
 
 def _folded(name: str) -> str:
-    """Services take ``restrictedPackageName`` for ``restricted_package_name``, and headers in any letter case."""
+    """Returns ``name`` in lower case and without underscores, for comparing keys. Services take
+    ``restrictedPackageName`` for ``restricted_package_name``, and headers in any letter case.
+    """
     return name.lower().replace("_", "")

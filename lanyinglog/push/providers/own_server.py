@@ -103,7 +103,7 @@ class OwnServer(Provider):
 
 
 def _tokens(answer: Mapping[str, Any], name: str) -> list[str] | None:
-    """The list ``name``, or None if it is malformed."""
+    """The list of tokens under the key ``name`` of ``answer``, or None if it is malformed."""
     found = answer.get(name) or []
     if isinstance(found, dict) and all(key.isdecimal() and len(key) <= 2 for key in found):
         found = list(found.values())  # PHP writes a filtered list as an object, with the indexes as keys

@@ -32,12 +32,14 @@ def provider_key(name: str) -> str:
 
 
 def fingerprint_of(settings: Mapping[str, Any]) -> str:
-    """A short hash, which tells whether settings have changed."""
+    """A short hash of ``settings``, which tells whether they have changed."""
     return hashlib.sha256(json.dumps(settings, sort_keys=True).encode()).hexdigest()[:12]
 
 
 def reservation_key(name: str) -> str:
-    """The row in which ``provider add`` notes a ``public_key``, for other machines, until a pusher announces one."""
+    """The key of the row in which ``provider add`` notes a ``public_key``, for other machines, until a pusher announces
+    one.
+    """
     return f"reserved-key.{name}"
 
 
@@ -45,5 +47,5 @@ RETIRED = {"removed": True, "retired": True}
 
 
 def announcements(rows: Iterable[Row]) -> dict[str, dict[str, Any]]:
-    """The values of ``rows``, by provider. Malformed ones are left out."""
+    """Parses the providers' announcements in ``rows``, and returns them by name. Malformed ones are left out."""
     return {row.key.removeprefix(PROVIDER_PREFIX): value for row in rows if (value := json_object(row.value))}

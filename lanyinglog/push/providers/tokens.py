@@ -40,9 +40,10 @@ def check_token(kind: str, token: str, keys: Mapping[str, str] | None = None) ->
 
 
 def spelt_as(provider: str, token: str) -> str | None:
-    """``apns`` or ``webpush`` if the address has several spellings, like those of that kind. None for opaque text.
+    """Tells by which kind's rules ``token`` has several spellings: ``apns``, ``webpush``, or None for opaque text.
 
-    For any other name the token's form decides, so that a stored device can be understood without its provider's kind.
+    For a name that is no built-in kind the token's form decides, so that a stored device can be understood without its
+    provider's kind.
     """
     if provider in ("apns", "webpush"):
         return provider
@@ -67,13 +68,15 @@ def usual_spellings(provider: str, token: str) -> tuple[str, ...]:
 
 
 def _usual_escape(escape: re.Match[str]) -> str:
-    """In lower case, as in Edge's endpoints."""
+    """Returns the usual spelling of a percent escape: its character if that needs no escape, and otherwise the escape
+    in lower case, as in Edge's endpoints.
+    """
     character = chr(int(escape[0][1:], 16))
     return character if _NEEDS_NO_ESCAPE.fullmatch(character) else escape[0].lower()
 
 
 def parse_endpoint(endpoint: str) -> HttpUrl:
-    """`parse_url`, without a dot at the end of the host. `ValueError`."""
+    """Parses a Web Push endpoint as `parse_url` does, and drops a dot at the end of its host. Raises `ValueError`."""
     url = parse_url(endpoint)
     host = url.origin.host
     return url._replace(origin=url.origin._replace(host=host[:-1])) if host.endswith(".") else url
@@ -91,7 +94,9 @@ def _check_subscription(endpoint: str, keys: Mapping[str, str] | None) -> None:
 
 
 def subscription_keys(keys: Mapping[str, str] | None) -> tuple[bytes, bytes]:
-    """The browser's public key and its authentication secret. `ValueError`."""
+    """Decodes the browser's public key and its authentication secret from a subscription's ``keys``. Raises
+    `ValueError`.
+    """
     if not isinstance(keys, Mapping):
         raise ValueError("a Web Push subscription needs keys, with p256dh and auth: send subscription.toJSON()")
     return _key(keys, "p256dh", 65), _key(keys, "auth", 16)
@@ -119,5 +124,5 @@ def from_base64(text: object) -> bytes:
 
 
 def to_base64(content: bytes) -> str:
-    """base64url without padding."""
+    """Encodes ``content`` as base64url without padding."""
     return base64.urlsafe_b64encode(content).rstrip(b"=").decode()

@@ -21,14 +21,19 @@ def public_bytes(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def encrypt(plaintext: bytes, browser_key: bytes, auth_secret: bytes) -> bytes:
-    """The body of a push message, with a new key and salt. `ValueError` if ``browser_key`` is not on the curve."""
+    """Encrypts ``plaintext`` as the body of a push message, with a new key and salt. Raises `ValueError` if
+    ``browser_key`` is not on the curve.
+    """
     return encrypt_with(plaintext, browser_key, auth_secret, key=ec.generate_private_key(CURVE), salt=os.urandom(16))
 
 
 def encrypt_with(
     plaintext: bytes, browser_key: bytes, auth_secret: bytes, *, key: ec.EllipticCurvePrivateKey, salt: bytes
 ) -> bytes:
-    """RFC 8291, section 3.4, line by line. Each output of HKDF is at most one block, so it is one HMAC."""
+    """Encrypts ``plaintext`` as the body of a push message, with the given ``key`` and ``salt``.
+
+    It follows RFC 8291, section 3.4, line by line. Each output of HKDF is at most one block, so it is one HMAC.
+    """
     server_key = public_bytes(key)
     ecdh_secret = key.exchange(ec.ECDH(), ec.EllipticCurvePublicKey.from_encoded_point(CURVE, browser_key))
     prk_key = _hmac(auth_secret, ecdh_secret)

@@ -85,7 +85,11 @@ class WeChat(MakerWithLogin):
         return super().describe() | ({BACKEND_ONLY: "yes"} if self._is_backend_only else {})
 
     def _login(self, now: float) -> HttpRequest:
-        """``force_refresh`` would void the token of the other pushers, and of the application's own backend."""
+        """Builds the request for a stable access token.
+
+        It leaves out ``force_refresh``, which would void the token of the other pushers, and of the application's own
+        backend.
+        """
         login = {"grant_type": "client_credential", "appid": self._names["app_id"], "secret": self._secret}
         return json_request(f"{self._url}/cgi-bin/stable_token", login)
 
@@ -99,20 +103,28 @@ class WeChat(MakerWithLogin):
         return json_request(url, sent | without_none(page=page))
 
     def outcome(self, response: HttpResponse, devices: Sequence[Recipient], now: float) -> Sequence[SendResult]:
-        """Of WeChat's own words, which may quote a token, only the name of an argument is kept."""
+        """Reads the result of a send, and adds to its reason the argument that WeChat blames, if any. Of WeChat's own
+        words, which may quote a token, only the name of an argument is kept.
+        """
         (result,) = super().outcome(response, devices, now)
         blamed = _BLAMED_ARGUMENT.search(str(response.json().get("errmsg")))
         return [replace(result, reason=f"{result.reason}: {blamed[1]}") if blamed else result]
 
 
 def _fitted(field: str, text: str) -> str:
-    """WeChat refuses a whole message for one value that has a control character, or is too long for its type."""
+    """Returns ``text`` without control characters, cut to the length that the type of ``field`` allows. WeChat refuses
+    a whole message for one value that has a control character, or is too long for its type.
+    """
     line = _CONTROLS.sub(" ", text).strip()
     return _FITTERS.get(field.rstrip("0123456789"), str)(line)
 
 
 def _page_for(url: object, id: str) -> str | None:
-    """The path as ``app.json`` spells it. None for a web page or a deep link, which are for the user's other apps."""
+    """Turns ``url`` into the path of a mini program's page, as ``app.json`` spells it, with the notification's ``id``
+    in its query.
+
+    Returns None for a web page or a deep link, which are for the user's other apps.
+    """
     if not isinstance(url, str) or _NOT_A_PAGE.match(url):
         return None
     path, _, query = url.removeprefix("/").partition("#")[0].partition("?")

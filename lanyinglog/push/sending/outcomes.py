@@ -25,9 +25,10 @@ SLOW_PAUSE_SHARE = 0.1
 
 
 def content_of(job: SendJob, kind: str | None = None) -> PushContent:
-    """``kind`` is that of the job's provider. What is given for its name goes before what is given for its kind.
+    """Builds the content that a provider gets for ``job``.
 
-    The badge ``"unread"`` is left out, because each target has its own.
+    ``kind`` is that of the job's provider. What is given for its name goes before what is given for its kind. The badge
+    ``"unread"`` is left out, because each target has its own.
     """
     shown, kind = job.notification, kind or job.provider
     overrides, ids = shown.overrides or {}, job.template_ids or {}
@@ -71,7 +72,8 @@ def recipient_of(target: Target) -> Recipient:
 def retry_delay_s(
     result: SendResult, attempt: int, jitter: float, *, has_worked: bool = True, left_s: float = math.inf
 ) -> float:
-    """Exponential backoff, and no less than the provider asks for. ``jitter`` is a random number from 0 to 1.
+    """Returns the delay before a retry: exponential backoff, and no less than the provider asks for. ``jitter`` is a
+    random number from 0 to 1.
 
     Until a send ``has_worked``, the cause may be a setting of the pusher, such as the networks that it allows.
     The backoff is at most half of the TTL's ``left_s``, so that a provider which is back late still gets the send.

@@ -73,7 +73,9 @@ class ProviderHealth:
         return self.problem is not None and (bulk or self.problem.state == "halted")
 
     def probe_before(self, expires_at: float) -> float:
-        """When a send may probe that ``expires_at``. In an outage, it does not wait for more than half of its time."""
+        """The time from which a send that expires at ``expires_at`` may go as a probe. In an outage, it does not wait
+        for more than half of its time.
+        """
         if self.problem is None or self.problem.state != "unavailable":
             return self.probe_at
         return min(self.probe_at, self._answered_at + max(PROBE_S_MIN, (expires_at - self._answered_at) / 2))
@@ -126,13 +128,15 @@ class ServiceHealth:
 
     @property
     def problem(self) -> ProviderProblem | None:
-        """Names all services that fail, with the state and the reason of the first."""
+        """A problem that names all failing services, with the state and the reason of the first. None if none fails."""
         first = next(iter(self._problems.values()), None)
         whose = f" ({next(iter(self._problems))})" if len(self._problems) > 1 else ""
         return first and first._replace(reason=f"at {', '.join(self._problems):.200}: {first.reason}{whose}")
 
     def record(self, service: str, user: str, result: SendResult, now: float) -> SendResult:
-        """See `ProviderHealth.record`."""
+        """Counts ``result`` towards the health of ``service``. Returns it, or a halt if it is a suspect failure and
+        most are.
+        """
         health = self._services.pop(service) if service in self._services else ProviderHealth()
         self._services[service] = health
         if len(self._services) > ORIGINS_MAX:
@@ -146,7 +150,9 @@ class ServiceHealth:
         return result
 
     def deferral(self, service: str, now: float, expires_at: float) -> SendResult | None:
-        """The result of a send that ``expires_at``, if ``service`` fails and it is not time for a probe."""
+        """Returns a result that defers a send, if ``service`` fails and it is not time for a probe. None if the send
+        may go.
+        """
         if (problem := self._problems.get(service)) is None:
             return None
         health = self._services[service]

@@ -89,7 +89,9 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
 
 
 def _is_outdated(job: SendJob, user: str, category: Category | None, rows: RowsByTable, now: float) -> Objection | None:
-    """Whether ``user`` has read ``job``, or it yields to a successor with its collapse key."""
+    """Returns an objection if ``user`` has read the notification of ``job``, or it yields to a successor with its
+    collapse key.
+    """
     if not _may_be_outdated(job):
         return None
     users = rows[names.USERS_TABLE]

@@ -24,9 +24,10 @@ def report(
     device: Literal["remove", "suspend"] | None = None,
     settings: str | None = None,
 ) -> None:
-    """Ends the delivery of ``job`` to ``target``. ``device`` applies to this registration, and to no newer one.
+    """Adds the receipt that ends the delivery of ``job`` to ``target``, and the commands that follow from it.
 
-    A suspension holds for the provider's settings with the fingerprint ``settings``.
+    ``device`` removes or suspends this registration, and no newer one. A suspension holds for the provider's settings
+    with the fingerprint ``settings``.
     """
     receipt = Receipt(job.id, target.user, status, now, reason, job.provider, target.device, job.broadcast, job.variant)
     payload = receipt.add_to(changes)

@@ -16,7 +16,9 @@ _ELLIPSIS = "…"
 
 
 def shorter_versions(content: PushContent) -> Iterator[PushContent]:
-    """The versions to try, each smaller than the one before. A silent notification has no text to cut."""
+    """Yields shortened versions of ``content`` to try, each smaller than the one before. A silent notification has no
+    text to cut.
+    """
     if content.silent:
         return
     whole = content
@@ -26,7 +28,9 @@ def shorter_versions(content: PushContent) -> Iterator[PushContent]:
 
 
 def _shortened(content: PushContent, size: int) -> PushContent:
-    """Cuts the texts. If that is not enough, other fields are left out whole, because a part of them is no use."""
+    """Shortens ``content`` to ``size`` bytes of JSON by cutting its texts. If that is not enough, other fields are left
+    out whole, because a part of them is no use.
+    """
     content = replace(content, truncated=True)
     plain = replace(content, image=None, actions=())
     without_data = (replace(content, data=None), replace(plain, data=None), replace(plain, data=None, url=None))

@@ -29,7 +29,9 @@ BURST_JOBS_MIN = 20
 
 
 class SendTriage:
-    """For one sender of ``queue``. Call `taken` for each batch, then `queue_for` and later `ended` for each job."""
+    """Decides which jobs one sender of ``queue`` moves to another queue. Call `taken` for each batch, then `queue_for`
+    and later `ended` for each job.
+    """
 
     def __init__(self, queue: ProviderQueue) -> None:
         self._queue = queue
@@ -58,7 +60,7 @@ class SendTriage:
         return self._queue
 
     def ended(self, job: SendJob) -> None:
-        """``job`` is as it was given to `queue_for`."""
+        """Stops counting the devices of ``job`` as under way. ``job`` must be as it was given to `queue_for`."""
         if self._moves_jobs and job.targets:
             user = job.targets[0].user
             self._under_way[user] -= len(job.targets)

@@ -51,14 +51,16 @@ class DeliveryAttempt:
 
     @classmethod
     def decode(cls, value: bytes) -> Self | None:
-        """None if it is malformed."""
+        """Reads an attempt from the value of its row. Returns None if that is malformed."""
         with suppress(ValueError, TypeError, OverflowError, RecursionError):
             return cls.of(json.loads(value))
         return None
 
     @classmethod
     def of(cls, values: Iterable[Any]) -> Self:
-        """The reverse of `astuple`. Raises `ValueError`, `TypeError` or `OverflowError`."""
+        """Builds an attempt from its fields in order, as `astuple` gives them. Raises `ValueError`, `TypeError` or
+        `OverflowError`.
+        """
         seq, log, time, seconds, outcome, answer, pusher = values
         if not (0 <= time < 1e11 and 0 <= seconds < 1e11):
             raise ValueError("not a time")

@@ -28,7 +28,10 @@ CAUTIOUS_S = 600.0
 
 
 class ConcurrencyLimit:
-    """At most ``most``. ``now`` is monotonic seconds, and ``under_way`` counts the requests when this one began."""
+    """Adapts the number of requests that one receiver may have under way to its answers, up to ``most``.
+
+    ``now`` is monotonic seconds, and ``under_way`` counts the requests when this one began.
+    """
 
     def __init__(self, most: int, timeout_s: float) -> None:
         self._most, self._target_s = most, timeout_s / 3

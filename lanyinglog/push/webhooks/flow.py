@@ -116,7 +116,9 @@ class WebhookFlow:
         return 1 if self.is_probing else self._concurrency.value
 
     def assume_down(self) -> None:
-        """Begins with a probe, because another pusher has found the receiver down."""
+        """Opens the circuit breaker, so that sending begins with a probe, because another pusher has found the receiver
+        down.
+        """
         self.problem = "down"
 
     def wait_s(self, now: float) -> float:
@@ -151,7 +153,9 @@ class WebhookFlow:
     def judge(
         self, attempt: WebhookAttempt, status: int | None, now: float, retry_after_s: float | None = None
     ) -> AttemptVerdict:
-        """Takes the answer to ``attempt``. ``status`` is None if there was none."""
+        """Records the answer to ``attempt``, and returns what is to be done with its message. ``status`` is None if
+        there was no answer.
+        """
         is_success = status is not None and 200 <= status < 300
         if status is not None:
             self._concurrency.answered(attempt.began, attempt.under_way, now, is_success=is_success)
@@ -212,13 +216,17 @@ class WebhookFlow:
         return AttemptVerdict.FAIL
 
     def timed_out(self, attempt: WebhookAttempt, now: float) -> AttemptVerdict:
-        """The receiver may still run the request. The next one waits for that, or it would time out behind it."""
+        """Records that ``attempt`` has timed out, and returns what is to be done with its message. The receiver may
+        still run the request. The next one waits for that, or it would time out behind it.
+        """
         self._concurrency.timed_out(attempt.under_way, now)
         self._resume_at = max(self._resume_at, now) + self._concurrency.service_s
         return self.judge(attempt, None, now)
 
     def refused(self, attempt: WebhookAttempt, now: float) -> AttemptVerdict:
-        """The pusher may not connect to the address. That is no fault of the message."""
+        """Records that the pusher may not connect to the address: it opens the breaker, and has the message released,
+        since that is not at fault.
+        """
         self._is_searching = False
         if attempt.round == self._round:
             self._open("refused", now)

@@ -73,7 +73,7 @@ class WebhookInfo:
         return self.why in _NEED_ATTENTION
 
     def without_path(self) -> WebhookInfo:
-        """This with only the origin of its URL, because some receivers use the path as a password."""
+        """A copy with only the origin of the URL, because some receivers use the path as a password."""
         return replace(self, url=origin_of(self.url))
 
     def as_dict(self) -> dict[str, Any]:
@@ -96,7 +96,10 @@ class WebhookTest:
 def describe_webhook(
     endpoint: Endpoint, group: Mapping[str, Any] | None, status: DeliveryStatus | None, now: float
 ) -> WebhookInfo:
-    """``group`` is its row in the list of groups, or None if somebody has removed that."""
+    """Builds the description of a webhook from its settings, its group and its delivery status.
+
+    ``group`` is its row in the list of groups, or None if somebody has removed that.
+    """
     status, row = status or DeliveryStatus("webhook", endpoint.name), group or {}
     why, words = _why(endpoint, group, status, now)
     return WebhookInfo(
@@ -126,7 +129,10 @@ def describe_webhook(
 
 
 def combine_groups(in_main: Mapping[str, Any], others: Mapping[str, Mapping[str, Any] | None]) -> dict[str, Any]:
-    """One row for a webhook's groups. ``others`` has the rows of each other log by name, or None if it is down."""
+    """Combines the rows of a webhook's groups in all logs into one, with summed counts and the worst state.
+
+    ``others`` has the rows of each other log by name, or None if it is down.
+    """
     rows = [in_main, *filter(None, ((groups or {}).get(in_main["group"]) for groups in others.values()))]
     worst = max(rows, key=lambda row: {"nothing_new": 0, "working": 1, "no_credit": 1}.get(row["why"], 2))
     why, words = worst["why"], worst["words"]

@@ -84,7 +84,9 @@ def signed_request(
 
 
 def answer_text(response: HttpResponse) -> str:
-    """The status for people. Nothing else of a response is kept, because it may repeat the request."""
+    """The status of ``response`` as text for people, such as ``404 Not Found``. Nothing else of a response is kept,
+    because it may repeat the request.
+    """
     try:
         text = f"{response.status} {HTTPStatus(response.status).phrase}"
     except ValueError:

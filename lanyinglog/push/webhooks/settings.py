@@ -39,7 +39,10 @@ _RESERVED_HEADER = re.compile(
 
 
 def check_limit(name: str, value: object) -> float:
-    """``value`` as a number, of which 0 means the default. Raises `BadRequest`."""
+    """Returns ``value`` as a number within the bounds of the limit ``name``, or 0 for the default.
+
+    Raises `BadRequest`.
+    """
     number, (least, most) = seconds(value) if name == "request_timeout" else value, LIMIT_BOUNDS[name]
     is_number = isinstance(number, int if name == "concurrency" else int | float) and not isinstance(number, bool)
     if is_number and isinstance(number, int | float) and (number == 0 or least <= number <= most):
@@ -49,7 +52,9 @@ def check_limit(name: str, value: object) -> float:
 
 @dataclass(frozen=True, slots=True)
 class WebhookLimits:
-    """``concurrency`` and ``rate`` (requests a second) hold for all pushers together, and are None unless set."""
+    """The limits of a webhook's requests. ``concurrency`` and ``rate`` (requests a second) hold for all pushers
+    together, and are None unless set.
+    """
 
     concurrency: int | None = None
     rate: float | None = None
@@ -57,7 +62,7 @@ class WebhookLimits:
 
     @classmethod
     def of(cls, stored: Mapping[str, Any]) -> Self:
-        """A value that is missing or malformed is the default."""
+        """Reads the limits from ``stored`` values. A value that is missing or malformed is the default."""
         found: dict[str, Any] = dict.fromkeys(LIMIT_BOUNDS)
         for name in LIMIT_BOUNDS:
             with suppress(BadRequest):
@@ -92,7 +97,9 @@ def check_headers(headers: object) -> dict[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class WebhookHeaders:
-    """Headers, and the only origin that gets them. Otherwise whoever may change the URL could read them."""
+    """A webhook's own headers, and the only origin that gets them. Otherwise whoever may change the URL could read
+    them.
+    """
 
     origin: str
     values: Mapping[str, str] = field(repr=False)
@@ -102,7 +109,7 @@ class WebhookHeaders:
 
     @classmethod
     def decode(cls, value: bytes) -> Self | None:
-        """None if it is malformed."""
+        """Reads the headers from the value of their row. Returns None if that is malformed."""
         stored = json_object(value)
         with suppress(BadRequest):
             return cls(str(stored.get("origin")), check_headers(stored.get("values")))

@@ -94,7 +94,9 @@ def own_topic(name: str) -> str:
 
 
 def group_filters(name: str, filters: str | Sequence[str]) -> list[str]:
-    """The filters of the group of a webhook for ``filters``. Raises `BadRequest` or `BadTopic`."""
+    """Returns the filters of a webhook's group: the checked ``filters``, and the webhook's own topic. Raises
+    `BadRequest` or `BadTopic`.
+    """
     wanted = [filters] if isinstance(filters, str) else filters
     if not isinstance(wanted, list | tuple) or not all(isinstance(pattern, str) for pattern in wanted):
         raise BadRequest(f"a webhook's filters must be text like 'orders.>', or a list of such, not {filters!r:.99}")
@@ -124,7 +126,7 @@ def setting_key(name: str, setting: str) -> str:
 
 
 def keys_of(name: str) -> list[str]:
-    """All rows of a webhook in `WEBHOOKS_TABLE`."""
+    """The keys of all rows that a webhook may have in `WEBHOOKS_TABLE`."""
     return [name, paused_key(name), rotated_key(name), *(setting_key(name, setting) for setting in _SETTINGS)]
 
 
@@ -143,7 +145,9 @@ def name_in(key: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """Where a webhook sends. ``created`` (seconds since the epoch) tells it from an earlier one of the same name."""
+    """A stored webhook: its URL and settings. ``created`` (seconds since the epoch) tells it from an earlier one of the
+    same name.
+    """
 
     name: str
     url: str = field(repr=False)  # its path may be a secret
@@ -158,7 +162,10 @@ class Endpoint:
         return compact_json({"url": self.url, "created": self.created})
 
     def encode_setting(self, value: float) -> bytes:
-        """An older client leaves such rows behind when it removes the webhook, so they say whose they are."""
+        """Encodes the row of one setting, with the time at which the webhook was created.
+
+        An older client leaves such rows behind when it removes the webhook, so they say whose they are.
+        """
         return compact_json({"value": value, "created": self.created})
 
 
@@ -211,7 +218,7 @@ class WebhookSecrets:
 
     @classmethod
     def decode(cls, row: Row | None) -> Self | None:
-        """None if the row is missing or malformed."""
+        """Reads the secrets from their row. Returns None if the row is missing or malformed."""
         try:
             encoded = row.value if row else b""
             value: Mapping[str, Any] = json.loads(encoded)

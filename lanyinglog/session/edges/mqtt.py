@@ -18,7 +18,9 @@ from lanyinglog.wire.replies import Error
 
 
 class AttachedEdge:
-    """``reply(message, request)`` sends a frame, and ``start(task, *arguments)`` runs a task of the connection."""
+    """Relays the MQTT session updates of one edge to the leader's sessions, and sends the results back.
+    ``reply(message, request)`` sends a frame, and ``start(task, *arguments)`` runs a task of the connection.
+    """
 
     def __init__(
         self, context: ServerContext, reply: Callable[[WireMessage, int], None], start: Callable[..., None]
@@ -33,7 +35,7 @@ class AttachedEdge:
         self._ended = trio.Event()
 
     def answer(self, request: int, message: MqttAttach | MqttUpdates) -> None:
-        """Raises the error to reply with."""
+        """Handles the edge's `MqttAttach`, or a frame of its updates. Raises the error to reply with."""
         if isinstance(message, MqttUpdates):
             self._receive(message)
         elif self._request:

@@ -39,7 +39,7 @@ log = structlog.get_logger()
 
 
 class PeerServices:
-    """What the log of ``reader`` offers its peers. ``handlers`` has the requests, by their ``what``.
+    """Answers the requests of peers from the log of ``reader``. ``handlers`` has the requests, by their ``what``.
 
     ``feeds`` counts the open feeds, and ``dropped`` the followers that were dropped because they had stopped.
     """
@@ -149,7 +149,7 @@ class PeerSession:
         self._requests = 0
 
     def answer(self, request: int, message: Follow | FeedPing | PeerRequest) -> None:
-        """Raises the error to reply with."""
+        """Starts a feed, passes a ping to it, or starts answering a peer's request. Raises the error to reply with."""
         if isinstance(message, FeedPing):
             if self._sender is not None:  # otherwise the feed ended while the ping was in flight
                 self._sender.ping(message.sent_us)

@@ -79,7 +79,9 @@ class _KnownEdge:
 
 
 class EdgeRegistry:
-    """``last_seq`` returns the newest seq of this node, by which an edge's lag is measured. ``clients`` are its own."""
+    """Tracks the edges that report to this node, and passes questions to them. ``last_seq`` returns the newest seq of
+    this node, by which an edge's lag is measured. ``clients`` are its own.
+    """
 
     def __init__(self, last_seq: Callable[[], int], clients: ClientRegistry) -> None:
         self._clients = clients
@@ -125,7 +127,9 @@ class EdgeRegistry:
         return await self._page_of("clients", after)
 
     async def edge_mqtt_refusals(self, after: str | None = None) -> dict[str, Any]:
-        """Operation: the same for the refusals of their MQTT clients."""
+        """Operation: lists a page of the refusals of all edges' MQTT clients. ``silent`` names the edges that could not
+        be asked.
+        """
         return await self._page_of("mqtt_refusals", after)
 
     async def _page_of(self, name: str, after: str | None) -> dict[str, Any]:
@@ -167,7 +171,9 @@ class EdgeRegistry:
     async def _ask(
         self, edge: _KnownEdge, silent: dict[str, str], name: str, **arguments: object
     ) -> Mapping[str, Any] | None:
-        """The answer of ``edge``, or None. It notes in ``silent`` who did not answer, and why."""
+        """Asks ``edge`` the question ``name``, and returns its answer, or None if none comes in time. It notes in
+        ``silent`` who did not answer, and why.
+        """
         if len(edge.questions) >= QUESTIONS_MAX:
             silent[edge.report["edge"]] = f"it already has {QUESTIONS_MAX} questions"
             return None

@@ -36,7 +36,9 @@ QUEUED_MAX = 4
 
 
 def acting_for(client: ClientInfo, rights: Rights, features: Sequence[str]) -> ActFor:
-    """Quotas, expiry, revocation and the rooms of a transaction are left out: this process enforces them."""
+    """Builds the `ActFor` that restricts a connection to the leader to this client's rights. Quotas, expiry, revocation
+    and the rooms of a transaction are left out: this process enforces them.
+    """
     filters = {name: list(getattr(rights, name)) for name in SIGNED + TABLE_RIGHTS}
     for name in ("publish", "table_write"):
         filters[name] += rights.in_any_room(name)
@@ -47,7 +49,9 @@ def acting_for(client: ClientInfo, rights: Rights, features: Sequence[str]) -> A
 
 
 class LeaderPipe:
-    """``connect`` opens a peer's connection to the leader."""
+    """Relays one client's consumer group frames to the leader, and the replies back. ``connect`` opens a peer's
+    connection to the leader.
+    """
 
     def __init__(self, connect: Callable[[], Awaitable[NodeLink]], client: ActFor, send_queue: SendQueue) -> None:
         self._connect = connect

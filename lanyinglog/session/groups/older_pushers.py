@@ -20,9 +20,10 @@ def is_older_pusher(group: str, member: Member) -> bool:
 
 
 async def acks_to_withhold(runs: Sequence[DeliveredRun], tables: ReadableTables) -> list[AckRange]:
-    """Empty if ``runs`` may be delivered. Otherwise acks that put off the new messages, and release all others.
+    """Returns the acks that take ``runs`` back from an older pusher, or an empty list if it may get them all.
 
-    The others are then delivered again at once, except those that follow a new one with the same key.
+    The acks put off the new messages, and release all others. Those are then delivered again at once, except those that
+    follow a new one with the same key.
     """
     acks = []
     for run in runs:

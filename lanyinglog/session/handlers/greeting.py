@@ -25,7 +25,9 @@ from lanyinglog.wire.requests import Hello
 
 
 class _Registrations(SessionPart):
-    """What the hello has registered the connection for."""
+    """What a connection holds since its hello, and releases when it closes: its rooms, its watch of rights, and its
+    log.
+    """
 
     rooms: UserRooms | None = None
     lease: LogLease[ServerContext] | None = None
@@ -50,7 +52,9 @@ class _Registrations(SessionPart):
 
 
 def named_log(session: ClientSession, hello: Hello) -> Wait | None:
-    """What ``hello`` waits for: a key that this process may not have yet, and the log that it names."""
+    """Returns the wait that ``hello`` needs first, or None: for a key that this process may not have yet, or for the
+    log that it names.
+    """
     if _may_have_new_key(session, hello):
         return partial(_await_key, session, hello)
     if hello.log in (None, session.context.reader.name):
@@ -133,7 +137,7 @@ def welcome(session: ClientSession, request: int, hello: Hello) -> None:
 
 
 def _authenticate(session: ClientSession, hello: Hello) -> Rights:
-    """The client's rights. Raises `BadToken` or `Busy`."""
+    """Authenticates the client by its ``hello``, and returns its rights. Raises `BadToken` or `Busy`."""
     authenticator, client = session.context.authenticator, session.client
     if not client.is_trusted:
         return authenticator.admit(hello.token)

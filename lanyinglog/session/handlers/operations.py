@@ -39,7 +39,9 @@ async def operate(session: ClientSession, asked: OperationRequest) -> OperationR
 
 
 def _caller(session: ClientSession, asked: OperationRequest) -> Caller:
-    """Only a client with full rights can speak for another, and its own name is recorded too."""
+    """Returns who is recorded as the caller of an operation. Only a client with full rights can speak for another, and
+    its own name is recorded too.
+    """
     own = authorize.caller_of(session.rights, session.client.certificate, session.client.address)
     if asked.by is None or session.rights is not ALL:
         return own

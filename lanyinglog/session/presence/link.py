@@ -37,7 +37,7 @@ class PresenceLink:
         self._unlinked_at: float | None = trio.current_time()
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Keeps a link to the relay open, and exchanges presence over it, until cancelled."""
         await keep_connected(self._attempt, self._recover)
 
     async def _attempt(self) -> None:

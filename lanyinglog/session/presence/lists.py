@@ -52,7 +52,10 @@ class _UserList:
 
 
 class ServedWatch:
-    """One client's watch. ``owner`` is its end user, if any (`format.owners`)."""
+    """One client's watch of the users who are present in a topic.
+
+    ``owner`` is its end user, if any (`format.owners`).
+    """
 
     __slots__ = ("_error", "_guard", "_list", "_rights", "_rooms", "_seen", "_sent", "_woken", "owner")
 
@@ -98,7 +101,9 @@ class ServedWatch:
             await self._woken.park()
 
     def _visible(self) -> _Published | None:
-        """The right to names is tested each time, because it may come from a role."""
+        """Returns the topic's published list, without the names unless the client may see them. The right to names is
+        tested each time, because it may come from a role.
+        """
         published = self._list.published
         if published is None or self._rights.may_see_names(self._list.topic):
             return published
@@ -119,7 +124,9 @@ class ServedWatch:
 
 
 class PresenceLists:
-    """`link` calls `receive`, `take` and `advance`. Times are on the clock that `advance` moves."""
+    """Keeps the list of present users for each topic that this process's clients watch. `link` calls `receive`, `take`
+    and `advance`. Times are on the clock that `advance` moves.
+    """
 
     def __init__(self) -> None:
         self._lists: dict[str, _UserList] = {}
@@ -132,7 +139,9 @@ class PresenceLists:
 
     @contextmanager
     def watch(self, topic: str, rights: Rights, owner: str) -> Iterator[ServedWatch]:
-        """The caller has checked the client's right to ``topic``. Raises `Busy`."""
+        """Yields a watch of the users who are present in ``topic``, for the length of the block. The caller has checked
+        the client's right to ``topic``. Raises `Busy`.
+        """
         if (users := self._lists.get(topic)) is None:
             if len(self._lists) >= TOPICS_MAX:
                 raise Busy(f"the presence of {TOPICS_MAX:,} topics is watched at this process, which is its limit")

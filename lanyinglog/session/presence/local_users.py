@@ -40,7 +40,7 @@ class LocalUsers:
         self._rows: deque[PresenceRow] = deque()
 
     def note(self, client: UserClient) -> None:
-        """Must be called when the result of `UserClient.present_in` may have changed."""
+        """Marks ``client`` to be indexed again. Call it when the result of `UserClient.present_in` may have changed."""
         self._changed[client] = None
 
     def discard(self, client: UserClient) -> None:
@@ -65,7 +65,9 @@ class LocalUsers:
         return bool(self._rows or self._new_topics or (self._changed and self._watched))
 
     def take(self) -> list[PresenceRow]:
-        """Does a limited amount of work, and returns the rows of one frame, possibly none."""
+        """Indexes a limited number of new topics and changed clients, and returns the rows of one frame, possibly
+        none.
+        """
         for _ in range(INDEXED_AT_ONCE):
             if len(self._rows) >= ROWS_MAX:
                 break

@@ -1,4 +1,4 @@
-"""What one process has for presence, whatever its clients' protocols and logs."""
+"""Tracks which users are online at this process, and serves its presence watches, whatever the protocols and logs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class _StreamReader:
 
 
 class ProcessPresence:
-    """The caller runs `run`."""
+    """Tracks which users are online at this process, and serves its presence watches. The caller runs `run`."""
 
     def __init__(self) -> None:
         self._users, self._lists = LocalUsers(), PresenceLists()
@@ -43,7 +43,7 @@ class ProcessPresence:
         await PresenceLink(main, credentials, self._users, self._lists).run()
 
     def note(self, client: UserClient) -> None:
-        """See `LocalUsers.note`."""
+        """Notes that the topics in which ``client`` is present may have changed, so that it is indexed again."""
         self._is_used.set()
         self._users.note(client)
 
@@ -62,6 +62,9 @@ class ProcessPresence:
             self.discard(reader)
 
     def watch(self, topic: str, rights: Rights, owner: str) -> AbstractContextManager[ServedWatch]:
-        """See `PresenceLists.watch`."""
+        """Returns a context manager that watches who is present in ``topic``.
+
+        The caller has checked the right to that.
+        """
         self._is_used.set()
         return self._lists.watch(topic, rights, owner)

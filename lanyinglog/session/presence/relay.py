@@ -47,7 +47,9 @@ class _WatchedTopic:
 
 
 class PresenceRelay:
-    """``problem`` returns why some users can't be known, if so. The caller runs `run`."""
+    """Passes the users of watched topics from each linked process on to those that watch them. ``problem`` returns why
+    some users can't be known, if so. The caller runs `run`.
+    """
 
     def __init__(self, problem: Callable[[], str | None]) -> None:
         self._problem = problem

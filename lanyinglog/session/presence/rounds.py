@@ -21,9 +21,10 @@ class _PresenceRound:
 
 
 class PresenceRounds:
-    """A caller gets the result of a round that began after its call. If it fails, the next caller repeats it.
+    """Collects the questions for presence that arrive together, and asks the cluster once for all of them.
 
-    Unlike a `tasks.shared_call.SharedCall`, a round has arguments: the filters of all its callers.
+    A caller gets the result of a round that began after its call. If it fails, the next caller repeats it. Unlike a
+    `tasks.shared_call.SharedCall`, a round has arguments: the filters of all its callers.
     """
 
     def __init__(self, ask: Callable[[Sequence[str]], Awaitable[Readers]]) -> None:

@@ -13,13 +13,17 @@ TRIAL_SHARE = 0.2
 
 
 def draw(salt: str, user: str) -> float:
-    """A number from 0 to 1, without 1, that is uniform over users and independent between salts."""
+    """Hashes ``salt`` and ``user`` to a number from 0 to 1, without 1. It is uniform over users and independent between
+    salts.
+    """
     digest = blake2b(f"{salt}\0{user}".encode(), digest_size=6).digest()
     return int.from_bytes(digest) / (1 << 48)
 
 
 def is_held_out(user: str) -> bool:
-    """Whether nothing learned is used for ``user``. It holds for all broadcasts, so that results add up by user."""
+    """Whether ``user`` is in the hold-out group, for which nothing learned is used. The group is the same for all
+    broadcasts, so that results add up by user.
+    """
     return draw("hold-out", user) < HELD_OUT_SHARE
 
 

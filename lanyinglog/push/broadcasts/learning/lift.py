@@ -24,7 +24,9 @@ class LiftVerdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class GroupSums:
-    """Sums over the users of one group. When a user's counts change, the old part is taken out."""
+    """The sums of assigned and opened broadcasts over the users of one group, with their squares and products. When a
+    user's counts change, the old part is taken out.
+    """
 
     assigned: int = 0
     opens: int = 0
@@ -34,7 +36,7 @@ class GroupSums:
 
     @classmethod
     def of_user(cls, assigned: int, opens: int) -> GroupSums:
-        """The part of a user who has opened ``opens`` of ``assigned`` broadcasts."""
+        """The sums for a single user who has opened ``opens`` of ``assigned`` broadcasts."""
         return cls(assigned, opens, assigned * assigned, opens * opens, assigned * opens)
 
     @classmethod

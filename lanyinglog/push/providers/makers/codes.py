@@ -20,7 +20,7 @@ _CODE = re.compile(r"-?[0-9]{1,9}")
 
 
 class Meaning(NamedTuple):
-    """A row of a table of codes. A quota is renewed at the hour ``renewal_hour`` in Beijing.
+    """What one of a maker's codes means for a send. A quota is renewed at the hour ``renewal_hour`` in Beijing.
 
     ``of_all``: as the answer to a whole request, it is true of each of its tokens.
     """
@@ -38,12 +38,17 @@ def gone(words: str) -> Meaning:
 
 
 def lapsed_token(words: str) -> Meaning:
-    """No setting causes this, but the token may work again when its app is opened."""
+    """The meaning of a code for a token that has lapsed: the send fails, and the device is suspended.
+
+    No setting causes this, but the token may work again when its app is opened.
+    """
     return Meaning(SendResult(Verdict.FAIL, words, suspend=True))
 
 
 def refused_token(words: str, *, suspend: bool = True, of_all: bool = False) -> Meaning:
-    """The settings of another app would make the vendor say this of every token, so it removes no device."""
+    """The meaning of a code that refuses a token: the send fails as suspect, and by default the device is suspended.
+    The settings of another app would make the vendor say this of every token, so it removes no device.
+    """
     return Meaning(
         SendResult(Verdict.FAIL, words, suspect=True, suspend=suspend, may_be_uninstalled=True), of_all=of_all
     )
@@ -74,13 +79,19 @@ def quota(whose: Literal["app", "device"], words: str, *, renewal_hour: int = 0)
 
 
 def renewal_at(hour: int, now: float) -> float:
-    """When it is next ``hour`` o'clock in Beijing."""
+    """The Unix time at which a quota is next renewed, if that happens at ``hour`` o'clock in Beijing.
+
+    Within `RENEWAL_LAG_S` after that hour, the result is the end of this lag, and not the next day.
+    """
     since_s = (now + BEIJING_S - hour * 3_600) % DAY_S
     return round(now - since_s) + (RENEWAL_LAG_S if since_s < RENEWAL_LAG_S else DAY_S)
 
 
 def result_of(codes: Codes, code: object, response: HttpResponse, now: float) -> SendResult:
-    """The result for a ``code`` that is not the vendor's for success. The vendor's own words may quote a token."""
+    """Translates a vendor's ``code`` of failure into a result, by the table ``codes`` or else by the HTTP status.
+
+    The vendor's own words are left out, because they may quote a token.
+    """
     asked_s, status = retry_after_s(response, now), response.status
     if (meaning := codes.get(str(code))) is not None:
         result = replace(meaning.result, reason=f"{code} {meaning.result.reason}")
@@ -96,7 +107,10 @@ def result_of(codes: Codes, code: object, response: HttpResponse, now: float) ->
 
 
 def result_of_request(codes: Codes, code: object, response: HttpResponse, now: float, devices: int) -> SendResult:
-    """For each device of a refused request. A code that blames one token does not say which of several it is."""
+    """Returns the result for each device of a request that was refused as a whole.
+
+    A code that blames one token does not say which of several it is, so the result then asks to split the request.
+    """
     result = result_of(codes, code, response, now)
     if devices > 1 and (result.suspend or result.verdict is Verdict.GONE) and not codes[str(code)].of_all:
         return SendResult(Verdict.FAIL, result.reason, suspect=True, split=True)

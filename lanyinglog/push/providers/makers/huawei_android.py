@@ -87,7 +87,7 @@ class HuaweiAndroid(MakerWithLogin):
 
 
 def https_only(image: str | None) -> str | None:
-    """Any other would have the whole message refused."""
+    """Returns ``image`` if it is an HTTPS URL, and otherwise None. Any other would have the whole message refused."""
     return image if image and image.lower().startswith("https:") else None
 
 
@@ -98,7 +98,10 @@ def click_action(intent: str | None) -> dict[str, Any]:
 def button(
     content: PushContent, action: Mapping[str, str], intent_of: IntentMaker, action_type: str, intent_type: str
 ) -> dict[str, Any]:
-    """The last two are the names of those fields, which Honor spells differently."""
+    """Builds the JSON of the button for ``action``.
+
+    ``action_type`` and ``intent_type`` are the names of those fields, which Honor spells differently.
+    """
     extras = {"id": content.id, "action": action["id"]}
     with_url = extras | without_none(url=action.get("url", content.url))
     extras = with_url if len(as_text(with_url)) <= BUTTON_DATA_MAX else extras

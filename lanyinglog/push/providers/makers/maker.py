@@ -103,13 +103,18 @@ class MakerWithLogin(Maker):
         return answer.get("access_token")
 
     def _oauth_login(self, server: str, path: str, client_id: str) -> HttpRequest:
-        """With ``--url``, the secret goes there too, and not to the maker's ``server``."""
+        """Builds the OAuth request that exchanges the secret for an access token.
+
+        With ``--url``, the secret goes there too, and not to the maker's ``server``.
+        """
         form = {"grant_type": "client_credentials", "client_id": client_id, "client_secret": self._secret}
         return form_request((self._url if URL_OPTION.name in self.settings else server) + path, form)
 
 
 def listed(device: Recipient) -> str:
-    """The token for a request. Makers split at commas or semicolons, and one token must not name several devices."""
+    """The device's token with commas and semicolons escaped, for a request. Makers split at those, and one token must
+    not name several devices.
+    """
     return device.token.replace(",", "%2C").replace(";", "%3B")
 
 

@@ -77,6 +77,9 @@ class Oppo(MakerWithLogin):
 
 
 def _message(notification: Mapping[str, Any], id: str, token: str) -> dict[str, Any]:
-    """OPPO drops a message whose ``app_message_id`` it knows, so each device has its own."""
+    """Builds OPPO's message of ``notification`` for one device.
+
+    OPPO drops a message whose ``app_message_id`` it knows, so each device has its own.
+    """
     own_id = {"app_message_id": f"{id}-{sha256(token.encode()).hexdigest()[:16]}"}
     return {"target_type": _BY_TOKEN, "target_value": token, "notification": {**notification, **own_id}}

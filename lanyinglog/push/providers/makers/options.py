@@ -41,7 +41,9 @@ _NOT_SECRETS = (
 
 
 def options_of(secret: str, *own: ProviderOption) -> tuple[ProviderOption, ...]:
-    """``secret`` is what the maker calls it."""
+    """Returns the options that all makers' providers have, together with a maker's ``own``. ``secret`` is what the
+    maker calls its secret.
+    """
     return (
         ProviderOption("secret_file", f"A file with only the app's {secret}.", "file", required=True),
         ProviderOption("app", "The app's package name.", required=True),
@@ -52,7 +54,10 @@ def options_of(secret: str, *own: ProviderOption) -> tuple[ProviderOption, ...]:
 
 
 def checked_names(settings: Mapping[str, Any], forms: Mapping[str, tuple[str, str]]) -> dict[str, str]:
-    """The settings that name the app. A wrong one is not quoted, because it may be the secret in the wrong place."""
+    """Returns the settings that name the app, and raises `ConfigError` if one does not have its form.
+
+    A wrong one is not quoted, because it may be the secret in the wrong place.
+    """
     for name, (pattern, words) in forms.items():
         if name in settings and not re.fullmatch(pattern, settings[name], re.ASCII):
             raise ConfigError(f"--{name.replace('_', '-')} must be {words}")

@@ -14,12 +14,14 @@ _JOINER = "\u200d"
 
 
 def java_length(text: str) -> int:
-    """The makers' SDKs count as Java does, for which most emoji are two characters."""
+    """The length of ``text`` in UTF-16 units. The makers' SDKs count as Java does, for which most emoji are two
+    characters.
+    """
     return len(text.encode("utf-16-le")) // 2
 
 
 def width(text: str) -> int:
-    """vivo counts whatever is not ASCII twice."""
+    """The length of ``text`` as vivo counts it: whatever is not ASCII counts twice."""
     return 2 * java_length(text) - sum(map(str.isascii, text))
 
 
@@ -34,7 +36,9 @@ def cut(text: str, most: int, measure: Callable[[str], int] = java_length) -> st
 
 
 def _is_boundary(text: str, at: int) -> bool:
-    """False before an accent or a skin tone, and within a joined emoji or a flag."""
+    """Whether ``text`` may be cut before the index ``at``: not before an accent or a skin tone, nor within a joined
+    emoji or a flag.
+    """
     before, after = text[at - 1], text[at]
     if _JOINER in (before, after) or unicodedata.category(after)[0] == "M" or "\U0001f3fb" <= after <= "\U0001f3ff":
         return False
@@ -49,16 +53,18 @@ def _is_half_of_flag(character: str) -> bool:
 
 
 def body_of(content: PushContent) -> str:
-    """Every maker requires a body."""
+    """The body of ``content``, or the start of its title if the body is blank. Every maker requires a body."""
     return content.body if content.body.strip() else cut(content.title, 100)
 
 
 def sound_path(content: PushContent) -> str | None:
-    """Among the app's resources, whose names have no extension."""
+    """The path of the sound among the app's resources, whose names have no extension. None for the default sound."""
     name = (content.sound or "default").partition(".")[0]
     return None if name == "default" else f"/raw/{quote(name, safe='')}"
 
 
 def notify_id(content: PushContent) -> int:
-    """A positive 31-bit number. A later notification with the same one replaces this one on the screen."""
+    """Hashes the collapse key, or else the id, to a positive 31-bit number. A later notification with the same number
+    replaces this one on the screen.
+    """
     return zlib.crc32((content.collapse or content.id).encode()) >> 1 or 1
