@@ -77,7 +77,9 @@ class Auditor:
         self._proposer.require_level(SINCE[KIND_AUDIT], "the audit trail")
         records = self._reader.audit_trail.records.items()
         wanted = (
-            _row(number, one) for number, one in records if number > (after or 0) and one.timestamp >= (since or 0)
+            _row(number, record)
+            for number, record in records
+            if number > (after or 0) and record.timestamp >= (since or 0)
         )
         rows = list(islice(wanted, PAGE_RECORDS + 1))
         return {"rows": rows[:PAGE_RECORDS], "more": len(rows) > PAGE_RECORDS}

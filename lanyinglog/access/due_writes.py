@@ -64,7 +64,7 @@ class DueWrites:
         if (rights := self._rights(owner)) is None or (skimmed := skim_batch(will, 0, len(will))) is None:
             return False
         topic = skimmed[2][0][0]
-        is_of_room = any(covers(one, topic) for one in rights.in_any_room("publish"))
+        is_of_room = any(covers(right, topic) for right in rights.in_any_room("publish"))
         return is_of_room and await self._refusal(rights, [(None, topic)]) is not None
 
     def _rights(self, owner: str) -> Rights | None:
@@ -105,7 +105,7 @@ class DueWrites:
     async def _with_rooms(self, rights: Rights, kind: str, name: str) -> Rights:
         """``rights`` with those of the user's rooms that the topic or key ``name`` may be in."""
         user, roles = rights.user, {}
-        for room in {unquote(one.token_in(name) or "") for one in rights.room_rights if one.kind == kind}:
+        for room in {unquote(right.token_in(name) or "") for right in rights.room_rights if right.kind == kind}:
             if (user, room) not in self._roles and 0 < len(room.encode()) <= ROOM_BYTES_MAX:
                 page = await self._main.tables.get(ROOMS_TABLE, [(user_prefix(user) + room).encode()])
                 self._roles[user, room] = role_in(page.rows[0].value) if page.rows else None

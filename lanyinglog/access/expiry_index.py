@@ -68,7 +68,7 @@ class WatchedClients:
 
     def expired(self, now_s: float) -> list[int]:
         self._index()
-        return [handle for _, handle in itertools.takewhile(lambda one: one[0] <= now_s, self._by_expiry)]
+        return [handle for _, handle in itertools.takewhile(lambda expiry: expiry[0] <= now_s, self._by_expiry)]
 
 
 def _owner(client: WatchedClient) -> tuple[str, str]:

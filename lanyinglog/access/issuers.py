@@ -83,7 +83,9 @@ class Issuers:
             if isinstance(issuer, str) and is_rule(issuer):
                 raise BadToken(f"{issuer!r:.99} is a rule, and signs no tokens")
             raise BadToken(f"the log has no key {issuer!r:.200}, which is the token's issuer (iss)")
-        name = next((one for one in names if (keys[one].audience or self._cluster) in audiences), names[0])
+        name = next(
+            (candidate for candidate in names if (keys[candidate].audience or self._cluster) in audiences), names[0]
+        )
         key = keys[name]
         publics = self._publics(key, kid) if key.public == JWKS else [key.public]
         return Verifier(name, key.audience or self._cluster, publics, bool(key.issuer), key.issuer)
@@ -99,14 +101,14 @@ class Issuers:
 
     def signers(self, key: Key) -> list[Signer]:
         """The public keys of a provider that are valid now."""
-        signers = [one for one in key.signers if one.is_valid(time.time())]
+        signers = [signer for signer in key.signers if signer.is_valid(time.time())]
         source = self._sources.get(key.jwks_url)
         if source is not None and trio.current_time() < source.fetched_at + FETCHED_VALID_S:
-            signers += [one for one in source.signers if one not in signers]
+            signers += [signer for signer in source.signers if signer not in signers]
         return signers
 
     def _publics(self, key: Key, kid: str) -> list[str]:
-        if publics := [one.public for one in self.signers(key) if one.kid == kid or not (one.kid and kid)]:
+        if publics := [signer.public for signer in self.signers(key) if signer.kid == kid or not (signer.kid and kid)]:
             return publics
         unknown = f"the identity provider has no key with the token's kid {kid!r:.99}"
         if not key.jwks_url:
@@ -171,7 +173,7 @@ class Issuers:
                 _log.warning("jwks_not_refreshed", url=url, why=error.message)
         finally:
             known = source.missing if len(source.missing) < UNKNOWN_KIDS_MAX else set()
-            source.missing = (known | wanted) - {one.kid for one in source.signers if not source.problem}
+            source.missing = (known | wanted) - {signer.kid for signer in source.signers if not source.problem}
             source.wanted -= wanted
             source.is_fetching = False
             self._asked.set()

@@ -27,12 +27,12 @@ def read_jwks(content: bytes) -> tuple[Signer, ...]:
         raise BadRequest("a JWKS is a JSON object with a list named keys")
     if isinstance(document.get("jwks_uri"), str):
         raise BadRequest(f"this is the provider's configuration. Its JWKS is at {document['jwks_uri']!r:.200}")
-    if document and all(isinstance(one, str) and "-----BEGIN " in one for one in document.values()):
+    if document and all(isinstance(jwk, str) and "-----BEGIN " in jwk for jwk in document.values()):
         return checked_signers(Signer(kid, check_public(pem)) for kid, pem in document.items())
     listed = [document] if "kty" in document else document.get("keys")
-    if not isinstance(listed, list) or not all(isinstance(one, dict) for one in listed):
+    if not isinstance(listed, list) or not all(isinstance(jwk, dict) for jwk in listed):
         raise BadRequest("a JWKS is a JSON object with a list named keys")
-    if any("d" in one or "k" in one for one in listed):
+    if any("d" in jwk or "k" in jwk for jwk in listed):
         raise BadRequest("the JWKS holds a private or shared key: only public keys may be given")
     signers = checked_signers(filter(None, map(_signer, listed)))
     if not signers:

@@ -35,8 +35,12 @@ class LoginAdmin:
     async def logins(self, after: str | None = None, name: str | None = None, key: str | None = None) -> dict[str, Any]:
         """Operation: lists a page of the logins by name: all, the one with ``name``, or those of ``key``."""
         logins = self._reader.access.logins
-        names = (one for one in logins.irange(name or after, name) if one != after and key in (None, logins[one].key))
-        rows = [_row(one, logins[one]) for one in islice(names, LOGINS_PAGE + 1)]
+        names = (
+            listed
+            for listed in logins.irange(name or after, name)
+            if listed != after and key in (None, logins[listed].key)
+        )
+        rows = [_row(listed, logins[listed]) for listed in islice(names, LOGINS_PAGE + 1)]
         return {"rows": rows[:LOGINS_PAGE], "more": len(rows) > LOGINS_PAGE}
 
     async def login_set(

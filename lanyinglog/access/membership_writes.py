@@ -59,7 +59,7 @@ def _check_whole(rights: Rights, changes: Iterable[tuple[bytes, bytes, bytes]]) 
         first, second = (
             (None, None)
             if found is None
-            else [rows.pop(one.encode(), None) for one in membership_keys(found.room, found.user)]
+            else [rows.pop(row_key.encode(), None) for row_key in membership_keys(found.room, found.user)]
         )
         if found is None or first is None or second is None or key in rows or first[0] != second[0]:
             raise Forbidden(

@@ -148,8 +148,8 @@ class PasswordChecker:
         if device not in self._devices:
             rates |= {hash((name, network)): OF_ADDRESS, hash(name): OF_NAME}
         limits = {key: self._limits.get(key) or _GuessLimit(*rate) for key, rate in rates.items()}
-        is_suspect = any(now < one.wrong_at + SUSPECT_S for key, one in limits.items() if rates[key] != OF_NAME)
-        if any(one.is_reached(now) for key, one in limits.items() if is_suspect or rates[key] != OF_NAME):
+        is_suspect = any(now < limit.wrong_at + SUSPECT_S for key, limit in limits.items() if rates[key] != OF_NAME)
+        if any(limit.is_reached(now) for key, limit in limits.items() if is_suspect or rates[key] != OF_NAME):
             raise TooManyGuesses(f"too many wrong passwords for the user name {name!r:.80} from this address: wait")
         return limits
 

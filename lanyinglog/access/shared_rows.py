@@ -22,7 +22,12 @@ def room_row_test(owner: str, table: str, keys: Mapping[str, Key]) -> Callable[[
     if table == ROOMS_TABLE:
         return lambda row: (found := MembershipKey.parse(row.encode())) is not None and found.user != user
     kind = "publish" if table == RETAINED_TABLE else "table_write"
-    rights = {one for key in keys.values() for one in key.room_rights() if one.kind == kind and USER not in str(one)}
+    rights = {
+        room_right
+        for key in keys.values()
+        for room_right in key.room_rights()
+        if room_right.kind == kind and USER not in str(room_right)
+    }
     name = topic_token(user) if user else ""
 
     def is_of_room(row: str) -> bool:

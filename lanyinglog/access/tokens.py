@@ -215,7 +215,7 @@ def _token(claims: Mapping[str, Any], verifier: Verifier, public: str, fingerpri
     for name in SIGNED + TABLE_RIGHTS:
         value = narrower.get(name)
         value = [value] if isinstance(value, str) else value
-        if value is not None and not (isinstance(value, list) and all(isinstance(one, str) for one in value)):
+        if value is not None and not (isinstance(value, list) and all(isinstance(item, str) for item in value)):
             raise BadToken(f"{name} in a token must be a list of filters")
         filters[name] = None if value is None else tuple(map(check_filter if name in SIGNED else check_right, value))
     issued_at, ends_at = int(claims["iat"]), int(claims["exp"])

@@ -40,7 +40,7 @@ class WallTime(NamedTuple):
     @property
     def candidates_ns(self) -> list[int]:
         """The current time and its alternatives, in the form that access commands carry."""
-        return [max(0, one) for one in (self.high_ns, *self.alternatives_ns)]
+        return [max(0, time_ns) for time_ns in (self.high_ns, *self.alternatives_ns)]
 
 
 class ClusterClock:
@@ -55,7 +55,9 @@ class ClusterClock:
         self._slowest = 1 << 63  # the lowest offset so far
 
     def hear(self, peer: str, wall_ns: int, now: float) -> None:
-        self._reports = {name: one for name, one in self._reports.items() if now - one[1] <= self._report_s_max}
+        self._reports = {
+            name: report for name, report in self._reports.items() if now - report[1] <= self._report_s_max
+        }
         self._reports[peer] = wall_ns - round(now * 1e9), now
         self._slowest = min(self._slowest, self._reports[peer][0])
 
@@ -94,5 +96,5 @@ class ClusterClock:
         return (own if _is_near(low, own) else low), (own if _is_near(high, own) else high)
 
 
-def _is_near(one: int, other: int) -> bool:
-    return abs(one - other) <= TOLERANCE_NS
+def _is_near(offset: int, other_offset: int) -> bool:
+    return abs(offset - other_offset) <= TOLERANCE_NS

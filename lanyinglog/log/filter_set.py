@@ -40,21 +40,21 @@ class FilterSet:
         return len(self._counts) > NARROW_MAX
 
     def add(self, filters: Iterable[str]) -> None:
-        for one in filters:
-            self._counts[one] = self._counts.get(one, 0) + 1
-            if self._counts[one] == 1:
-                self._note(one, 1)
+        for pattern in filters:
+            self._counts[pattern] = self._counts.get(pattern, 0) + 1
+            if self._counts[pattern] == 1:
+                self._note(pattern, 1)
                 if self._index is not None:
-                    self._index.add(self, (one,))
+                    self._index.add(self, (pattern,))
 
     def discard(self, filters: Iterable[str]) -> None:
-        for one in filters:
-            self._counts[one] -= 1
-            if not self._counts[one]:
-                del self._counts[one]
-                self._note(one, -1)
+        for pattern in filters:
+            self._counts[pattern] -= 1
+            if not self._counts[pattern]:
+                del self._counts[pattern]
+                self._note(pattern, -1)
                 if self._index is not None:
-                    self._index.discard(self, (one,))
+                    self._index.discard(self, (pattern,))
 
     def _note(self, changed: str, step: int) -> None:
         self._for_reads = None
@@ -72,10 +72,10 @@ class FilterSet:
 
     def _covering(self) -> list[str]:
         if (tokens := self._first_tokens) is None:
-            tokens = self._first_tokens = Counter(one.partition(".")[0] for one in self._counts)
+            tokens = self._first_tokens = Counter(pattern.partition(".")[0] for pattern in self._counts)
         if len(tokens) > COVERED_TOKENS_MAX or "*" in tokens or ">" in tokens:
-            return [">", *(one for token in RESERVED if token in tokens for one in (token, f"{token}.>"))]
-        return [one for token in tokens for one in (token, f"{token}.>")]
+            return [">", *(pattern for token in RESERVED if token in tokens for pattern in (token, f"{token}.>"))]
+        return [pattern for token in tokens for pattern in (token, f"{token}.>")]
 
     def list_in(self, index: SubscriberIndex[Any] | None) -> None:
         """Keeps the set in ``index`` from now on, or in none. An unchanged index costs nothing."""

@@ -36,8 +36,8 @@ class LogIdentity:
 
     def is_confirmed(self, others: frozenset[str], connected: Mapping[str, LogIdentity]) -> bool:
         """Whether the ``others`` in this node's settings all list the same voters, and no further node has the log."""
-        agreeing = {name for name, one in connected.items() if one.first_voters == self.first_voters}
-        may_have_log = {name for name, one in connected.items() if one.eras or one.first_voters is None}
+        agreeing = {name for name, identity in connected.items() if identity.first_voters == self.first_voters}
+        may_have_log = {name for name, identity in connected.items() if identity.eras or identity.first_voters is None}
         return may_have_log <= others <= agreeing
 
 

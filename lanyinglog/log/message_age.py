@@ -45,7 +45,7 @@ class Arrivals:
             if self._times[position] - self._times[kept[-1]] >= (now - self._times[position]) / 100:
                 kept.append(position)
         kept = kept[-MARKS_MAX * 3 // 4 :]
-        self._seqs, self._times = [self._seqs[one] for one in kept], [self._times[one] for one in kept]
+        self._seqs, self._times = [self._seqs[index] for index in kept], [self._times[index] for index in kept]
 
     def age_s(self, seq: int, now: float) -> float:
         """A lower bound for the age of message ``seq``."""

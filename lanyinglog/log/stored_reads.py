@@ -176,7 +176,7 @@ class History:
         while (allowance.left > 0 or count.end == begin) and not count.is_done:
             if count.end <= self._store.base().last_seq:
                 return
-            at = bisect_left(segments, count.end, key=lambda one: one.head.last_seq)
+            at = bisect_left(segments, count.end, key=lambda candidate: candidate.head.last_seq)
             first_index = segments[at - 1].head.last_index + 1 if at else 0
             if at < len(segments) and (segment := segments[at]).head.first_seq <= count.end:
                 try:

@@ -132,7 +132,7 @@ class Trimmer:
     def _is_only_trims(self, indexes: range) -> bool:
         if len(indexes) > IDLE_ENTRIES_MAX:
             return False
-        commands = (one for index in indexes for one in parse_entry(self._store.entry(index).command).commands)
+        commands = (command for index in indexes for command in parse_entry(self._store.entry(index).command).commands)
         return all(kind == KIND_TRIM for kind, _, _ in commands)
 
     def _steady_s(self, now: float, wall_ns: int) -> float:

@@ -120,7 +120,7 @@ class AuditTrail:
 
         Ties must not depend on the order of a dict, which differs after a restart.
         """
-        operation = max(self._operations, key=lambda one: (self._operations[one].count, one))
+        operation = max(self._operations, key=lambda name: (self._operations[name].count, name))
         number = self._operations[operation].pop()
         del self.records[number]
         self._personal.pop(number, None)

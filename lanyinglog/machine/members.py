@@ -58,7 +58,9 @@ class Members:
 
     def at(self, addresses: Mapping[str, str]) -> Members:
         """A copy of these members, in which ``addresses`` replace the stored addresses."""
-        table = {name: ClusterMember(addresses.get(name, one.peer), one.votes) for name, one in self.table.items()}
+        table = {
+            name: ClusterMember(addresses.get(name, member.peer), member.votes) for name, member in self.table.items()
+        }
         return Members(table, self.departed)
 
     def encode(self) -> bytes:

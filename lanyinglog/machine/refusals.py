@@ -40,12 +40,14 @@ class RefusedBatch(NamedTuple):
             if position >= 1 << 16 or len(producer) != 16:
                 raise ValueError("its position or its producer is out of range")
             named = Attempt(*_typed(attempt, bytes, int)) if attempt else None
-            return cls(refusal, producer, number, sender, topic, named, [_typed(one, str, int, int) for one in settles])
+            return cls(
+                refusal, producer, number, sender, topic, named, [_typed(settled, str, int, int) for settled in settles]
+            )
         except (ProtocolError, TypeError, ValueError) as error:
             raise BadRequest(f"malformed refusal: {error}") from error
 
 
 def _typed(values: Sequence[Any], *kinds: type) -> Any:
-    if tuple(map(type, values)) != kinds or any(type(one) is int and one < 0 for one in values):
+    if tuple(map(type, values)) != kinds or any(type(value) is int and value < 0 for value in values):
         raise ValueError(f"{values!r:.99} has a value of the wrong type, or a negative one")
     return tuple(values)

@@ -121,7 +121,7 @@ class LogStart(OneRow):
 @dataclass(frozen=True, slots=True)
 class LogExtent:
     """The part of a log in which a trim point is chosen: the entries from ``first_index``, which has ``first_seq``, to
-    ``stored``. ``record`` looks one up.
+    ``stored``. ``record`` looks one up. ``last_seq`` messages and ``end_bytes`` have come since the log began.
     """
 
     first_index: int
@@ -147,7 +147,7 @@ def trim_point(retention: Retention, log: LogExtent, *, now_ns: int) -> TrimPoin
     tests = _retention_tests(retention, log, now_ns)
     index = min(last, max(first_where(log.record, first, last, keeps) for keeps in tests))
     if log.held_seq <= log.last_seq:
-        held = first_where(log.record, first, last, lambda each: each.first_seq + each.count > log.held_seq)
+        held = first_where(log.record, first, last, lambda record: record.first_seq + record.count > log.held_seq)
         index = min(index, held)
     if index <= first:
         return None
@@ -166,7 +166,7 @@ def _has_expired_commands(retention: Retention, log: LogExtent, now_ns: int) -> 
     if retention.age_s is None:
         return False
     cutoff = now_ns - retention.age_s * _NS
-    stop = first_where(log.record, log.first_index, log.stored, lambda each: each.timestamp >= cutoff)
+    stop = first_where(log.record, log.first_index, log.stored, lambda record: record.timestamp >= cutoff)
     return not log.is_only_trims(range(log.first_index, stop))
 
 
@@ -175,13 +175,13 @@ def _retention_tests(retention: Retention, log: LogExtent, now_ns: int) -> list[
     tests: list[Callable[[EntryRecord], bool]] = []
     if retention.messages is not None:
         oldest = log.last_seq - retention.messages + 1
-        tests.append(lambda each: each.first_seq + each.count > oldest)
+        tests.append(lambda record: record.first_seq + record.count > oldest)
     if retention.bytes is not None:
         surplus = log.end_bytes - retention.bytes
-        tests.append(lambda each: each.end_bytes > surplus)
+        tests.append(lambda record: record.end_bytes > surplus)
     if retention.age_s is not None:
         cutoff = now_ns - retention.age_s * _NS
-        tests.append(lambda each: each.timestamp + max(1, each.count) - 1 >= cutoff)
+        tests.append(lambda record: record.timestamp + max(1, record.count) - 1 >= cutoff)
         if log.aged_seq:
-            tests.append(lambda each: each.first_seq + each.count > log.aged_seq + 1)
+            tests.append(lambda record: record.first_seq + record.count > log.aged_seq + 1)
     return tests

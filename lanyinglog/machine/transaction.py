@@ -44,7 +44,7 @@ class Preconditions(NamedTuple):
         except (ProtocolError, TypeError, ValueError) as error:
             raise BadRequest(f"malformed preconditions: {error}") from error
         for group, *numbers in found:
-            if type(group) is not str or not all(type(one) is int and 0 < one <= SEQ_MAX for one in numbers):
+            if type(group) is not str or not all(type(value) is int and 0 < value <= SEQ_MAX for value in numbers):
                 raise BadRequest(f"group {group!r:.99} and seq {numbers} do not identify a message")
         is_empty = not found and delayed_key is None and access is None
         if is_empty or len(found) > SETTLES_MAX or len(set(found)) < len(found):

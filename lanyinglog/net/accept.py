@@ -62,7 +62,7 @@ async def serve_connections(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(queue.run)
         await accept_connections(
-            listeners, lambda one, network: queue.submit(network, one, partial(decide, one)), queue
+            listeners, lambda connection, network: queue.submit(network, connection, partial(decide, connection)), queue
         )
 
 

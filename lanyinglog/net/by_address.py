@@ -50,16 +50,16 @@ class ByAddress(Generic[T]):
         first = self._ranks[self._most]
         return preferred if preferred in first else next(iter(first))
 
-    def add(self, network: str, one: T) -> None:
+    def add(self, network: str, item: T) -> None:
         held = self._held.setdefault(network, {})
-        held[one] = None
+        held[item] = None
         self._total += 1
         self._rank(network, len(held) - 1, len(held))
 
-    def discard(self, network: str, one: T) -> None:
+    def discard(self, network: str, item: T) -> None:
         held = self._held.get(network, {})
-        if one in held:
-            del held[one]
+        if item in held:
+            del held[item]
             self._total -= 1
             self._rank(network, len(held) + 1, len(held))
             if not held:

@@ -40,7 +40,7 @@ def render(metrics: Iterable[Metric], **labels: str) -> Rendered:
     rendered = {}
     for metric in metrics:
         if labels:
-            metric.samples = [one._replace(labels=one.labels | labels) for one in metric.samples]
+            metric.samples = [sample._replace(labels=sample.labels | labels) for sample in metric.samples]
         rendered[metric.name] = generate_latest(_OneMetric(metric))
     return rendered
 

@@ -82,10 +82,12 @@ def parse_log_format(key: str, value: Any) -> str:
 
 
 def parse_origins(key: str, value: Any) -> tuple[str, ...]:
-    found = [one.strip().lower() for one in value.split(",")] if isinstance(value, str) else value
-    for one in found if isinstance(found, list) else [value]:
-        if not isinstance(one, str) or not _ORIGIN.fullmatch(one):
-            raise ConfigError(f"{key} must name origins such as http://localhost:5173, without a path, not {one!r:.99}")
+    found = [origin.strip().lower() for origin in value.split(",")] if isinstance(value, str) else value
+    for origin in found if isinstance(found, list) else [value]:
+        if not isinstance(origin, str) or not _ORIGIN.fullmatch(origin):
+            raise ConfigError(
+                f"{key} must name origins such as http://localhost:5173, without a path, not {origin!r:.99}"
+            )
     return tuple(map(str.lower, found))
 
 

@@ -70,7 +70,9 @@ def parse_setting(source: str, key: str, value: Any, known: Parsers, directory: 
     if not callable(parser):
         if not isinstance(value, dict):
             raise ConfigError(f"{source}: {key} must be a table")
-        return {inner: parse_setting(source, inner, one, parser, directory) for inner, one in value.items()}
+        return {
+            inner: parse_setting(source, inner, inner_value, parser, directory) for inner, inner_value in value.items()
+        }
     try:
         parsed = parser(key, value)
     except ConfigError as error:
@@ -116,7 +118,7 @@ def _toml_hint(text: str, complaint: str) -> str:
         return '; that line has typographic quotes: replace them with "'
     if line.startswith("```"):
         return "; that line is a Markdown code fence: remove it, and the one at the end"
-    hidden = next((one for one in line if not one.isprintable() and one != "\t"), None)
+    hidden = next((character for character in line if not character.isprintable() and character != "\t"), None)
     return "" if hidden is None else f"; that line has the invisible character U+{ord(hidden):04X}"
 
 

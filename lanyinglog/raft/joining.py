@@ -46,7 +46,8 @@ from lanyinglog.raft.messages import Join, Joined
 
 class Joining:
     """The state of a node that joins with an empty directory: whom it asks, and what they have answered. ``number`` is
-    random, and new at every start. ``fresh`` means that the node is being added.
+    random, and new at every start. ``fresh`` means that the node is being added. ``voters`` are those with which it
+    would begin a new log, unless that ``has_existed``.
     """
 
     def __init__(
@@ -117,19 +118,19 @@ class Joining:
     @property
     def is_log_lost(self) -> bool:
         """Whether the log has existed, and no other node has it."""
-        return self.heard_enough and self.has_seen_log and all(one.last <= 1 for one in self._newest.values())
+        return self.heard_enough and self.has_seen_log and all(answer.last <= 1 for answer in self._newest.values())
 
     @property
     def is_unknown(self) -> bool:
         """Whether a leader has said that this node is no voter."""
-        return any(one.leads and not one.votes for one in self._newest.values())
+        return any(answer.leads and not answer.votes for answer in self._newest.values())
 
     @property
     def disagreeing(self) -> list[str]:
         """The voters that count other voters than this node does."""
         others = self._voters - {self._node}
-        answers = {name: one for name, one in self._newest.items() if name in others}
-        return sorted(name for name, one in answers.items() if not one.votes or set(one.voters) != others)
+        answers = {name: answer for name, answer in self._newest.items() if name in others}
+        return sorted(name for name, answer in answers.items() if not answer.votes or set(answer.voters) != others)
 
     @property
     def unlisted(self) -> list[str]:

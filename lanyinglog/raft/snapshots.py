@@ -68,12 +68,12 @@ class Recoveries:
 
     def end_from(self, index: int) -> None:
         """Ends the recovery of those that have passed entry ``index``."""
-        self.followers = {name: one for name, one in self.followers.items() if one.needed <= index}
+        self.followers = {name: recovery for name, recovery in self.followers.items() if recovery.needed <= index}
 
     def needed(self, now: float) -> int | None:
         """The first entry that any recovering follower needs, or None. It drops those whose time is up."""
-        self.followers = {name: one for name, one in self.followers.items() if now <= one.ends_at}
-        return min((one.needed for one in self.followers.values()), default=None)
+        self.followers = {name: recovery for name, recovery in self.followers.items() if now <= recovery.ends_at}
+        return min((recovery.needed for recovery in self.followers.values()), default=None)
 
 
 class SnapshotSource:

@@ -345,7 +345,7 @@ def made_whole(target: Path) -> Iterator[Path]:
     An existing ``target`` stays the same directory, because it may be a volume or a link, which can't be replaced.
     """
     there = target.is_dir()
-    if target.exists() and not (there and {one.name for one in target.iterdir()} <= {PARTIAL, _OF_THE_DISK}):
+    if target.exists() and not (there and {child.name for child in target.iterdir()} <= {PARTIAL, _OF_THE_DISK}):
         raise ConfigError(f"{target} is not empty: choose another")
     aside = target / PARTIAL if there else target.with_name(target.name + PARTIAL)
     with empty_directory(str(aside)):
@@ -369,8 +369,8 @@ def move_into(target: Path, aside: Path) -> None:
     """Moves the content of ``aside`` into ``target``, and removes ``aside``. It goes in reverse name order, so the
     completion markers ``backup.json`` and ``cluster.json`` come last.
     """
-    for each in sorted(aside.iterdir(), reverse=True):
-        each.rename(target / each.name)
+    for child in sorted(aside.iterdir(), reverse=True):
+        child.rename(target / child.name)
     aside.rmdir()
 
 
@@ -382,7 +382,7 @@ def read_manifest(backup: Path) -> Manifest:
         version = document["version"]
         if version != MANIFEST_VERSION:
             raise StoreError(f"{backup} is a backup of version {version}; this program reads {MANIFEST_VERSION}")
-        manifest = Manifest(**{one.name: document[one.name] for one in fields(Manifest)})
+        manifest = Manifest(**{field.name: document[field.name] for field in fields(Manifest)})
     except FileNotFoundError:
         raise DamagedBackup(f"{backup} is an incomplete backup: {MANIFEST_FILE} is missing") from None
     except (ValueError, KeyError, TypeError) as error:
@@ -431,7 +431,9 @@ def begin_anew(tables: Tables, state: LogState, *, commit: int, term: int, comma
         tables.delete(layout.ENTRIES, layout.index_key(index))
     last = min(commit, state.last)
     numbered = enumerate(commands, last + 1)
-    append_entries(tables, layout.ENTRIES, [Entry(at, term, one, entry_crc(at, term, one)) for at, one in numbered])
+    append_entries(
+        tables, layout.ENTRIES, [Entry(at, term, command, entry_crc(at, term, command)) for at, command in numbered]
+    )
     last += len(commands)
     # Nobody has promised anything in the new cluster, so each node is a full member from the start. The new entries are
     # committed, because all nodes have them.

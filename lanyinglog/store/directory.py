@@ -46,9 +46,9 @@ def make_directory(path: str) -> None:
     while not os.path.isdir(path):
         missing.append(path)
         path = os.path.dirname(path)
-    for each in reversed(missing):
-        os.makedirs(each, mode=0o700, exist_ok=True)
-        sync_directory(os.path.dirname(each))
+    for directory in reversed(missing):
+        os.makedirs(directory, mode=0o700, exist_ok=True)
+        sync_directory(os.path.dirname(directory))
 
 
 @contextmanager
@@ -67,8 +67,8 @@ def empty_directory(path: str) -> Iterator[None]:
                     raise StoreError(f"another command is using {path}: wait for it") from None
             if not _is_at(path, descriptor):  # the other command has just ended, and renamed or removed it
                 continue
-            for each in os.scandir(path):
-                shutil.rmtree(each) if each.is_dir(follow_symlinks=False) else os.unlink(each)
+            for child in os.scandir(path):
+                shutil.rmtree(child) if child.is_dir(follow_symlinks=False) else os.unlink(child)
             yield
             return
         finally:

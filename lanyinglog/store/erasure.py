@@ -259,7 +259,7 @@ class Eraser:
         """
         last: int = self._env.info()["last_txnid"]  # first, because a reader that begins later sees at least this one
         readers = (line.split()[-1] for line in self._env.readers().splitlines())
-        return min([last, *(int(one) for one in readers if one.isdigit())])
+        return min([last, *(int(transaction) for transaction in readers if transaction.isdigit())])
 
     def _clear_end(self) -> ErasureSteps:
         """Clears what a transaction that never committed has written after the last page."""

@@ -452,7 +452,9 @@ class LmdbStore(StoredLog):
     def _measure(self) -> Usage:
         """Counts the file's pages. The few that list the free ones count as free."""
         with self._reading() as tables:
-            trees = {b"": self._env.stat()} | {name: tables.txn.stat(each) for name, each in self._databases.items()}
+            trees = {b"": self._env.stat()} | {
+                name: tables.txn.stat(database) for name, database in self._databases.items()
+            }
         nodes = {name: tree["branch_pages"] + tree["leaf_pages"] for name, tree in trees.items()}
         used = {name: nodes[name] + tree["overflow_pages"] for name, tree in trees.items()}
         # The base goes through every size that the state has had, also if those rows are deleted by now.

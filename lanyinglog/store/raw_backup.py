@@ -59,7 +59,7 @@ def is_raw(backup: Path) -> bool:
 def read_manifest(directory: Path) -> RawManifest:
     try:
         document = json.loads((directory / MANIFEST_FILE).read_bytes())
-        known = {one.name: document[one.name] for one in fields(RawManifest) if one.name in document}
+        known = {field.name: document[field.name] for field in fields(RawManifest) if field.name in document}
         return RawManifest(**known)
     except (OSError, ValueError, TypeError) as error:
         raise DamagedBackup(f"{directory / MANIFEST_FILE} is missing or damaged: {error}") from error

@@ -17,7 +17,7 @@ Records = Callable[[int], EntryRecord]
 def find_seq(record: Records, first: int, applied: int, seq: int) -> int | None:
     """The index of the entry that has the message ``seq``, or None."""
     # The first record that ends after seq is never an empty one, because empty ones end where the one before did.
-    index = first_where(record, first, applied, lambda each: each.first_seq + each.count > seq)
+    index = first_where(record, first, applied, lambda candidate: candidate.first_seq + candidate.count > seq)
     if index > applied or record(index).first_seq > seq:
         return None
     return index
@@ -25,7 +25,7 @@ def find_seq(record: Records, first: int, applied: int, seq: int) -> int | None:
 
 def find_time(record: Records, first: int, applied: int, timestamp: int) -> int | None:
     """The index of the first entry with a message at or after ``timestamp`` (ns); None if there is none."""
-    index = first_where(record, first, applied, lambda each: each.timestamp >= timestamp)
+    index = first_where(record, first, applied, lambda candidate: candidate.timestamp >= timestamp)
     if first > applied:
         return None
     if index > applied:

@@ -233,7 +233,7 @@ class Scan:
             self._report("meta", None, f"the records end at seq {before.next_seq}, the state says {state.next_seq}")
 
     def _walk_postings(self) -> None:
-        oldest, newest = (each // BLOCK_ENTRIES for each in (self._state.first, self._state.applied))
+        oldest, newest = (index // BLOCK_ENTRIES for index in (self._state.first, self._state.applied))
 
         def check(key: bytes, value: bytes) -> None:
             _, block = layout.decode_posting(key, value)

@@ -25,7 +25,10 @@ def visible(text: str, *, keep: str = "") -> str:
     its author write over the screen, and bidirectional controls would reorder what follows."""
     if text.isprintable():
         return text
-    return "".join(one if one.isprintable() or one in keep else one.encode("unicode_escape").decode() for one in text)
+    return "".join(
+        character if character.isprintable() or character in keep else character.encode("unicode_escape").decode()
+        for character in text
+    )
 
 
 def visible_json(line: str) -> str:
@@ -39,8 +42,8 @@ def command(verb: str, *arguments: object, options: Iterable[object] = ()) -> st
     Quoting protects a value from the shell but not from our own parser, so ``--`` precedes the arguments if one of them
     looks like an option.
     """
-    values = [str(one) for one in arguments]
-    end_of_options = ["--"] if any(one.startswith("-") for one in values) else []
+    values = [str(argument) for argument in arguments]
+    end_of_options = ["--"] if any(value.startswith("-") for value in values) else []
     return " ".join(["lanyinglog", verb, *map(shell_word, [*options, *end_of_options, *values])])
 
 
@@ -64,5 +67,5 @@ def _quoted(kind: str, text: str) -> str:
     if kind == "quoted":
         return f"'{text}'"
     if kind == "escaped":
-        return "".join(f"\\{one}" for one in text)
+        return "".join(f"\\{character}" for character in text)
     return "$'" + "".join(f"\\x{byte:02x}" for byte in text.encode(errors="surrogateescape")) + "'"

@@ -121,9 +121,9 @@ def _check_pem(text: str, label: str) -> None:
     found = _PEM_LABEL.findall(text)
     if not found:
         raise ValueError("it is not PEM: it has no BEGIN line" if text.strip() else "it is empty")
-    if label == "PUBLIC KEY" and any(one.endswith("PRIVATE KEY") for one in found):
+    if label == "PUBLIC KEY" and any(found_label.endswith("PRIVATE KEY") for found_label in found):
         raise ValueError("it holds a private key; openssl pkey -pubout writes the public one")
-    fitting = next((one for one in found if one.endswith(label)), None)
+    fitting = next((found_label for found_label in found if found_label.endswith(label)), None)
     if fitting is None:
         raise ValueError(f"it holds a {found[0].lower()}")
     if label == "PRIVATE KEY" and (fitting.startswith("ENCRYPTED") or "Proc-Type: 4,ENCRYPTED" in text):

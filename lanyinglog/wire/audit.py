@@ -33,5 +33,5 @@ CALLER = ContextVar[Caller | None]("caller", default=None)
 def request_for_caller(verb: str, arguments: Mapping[str, Any], log: str) -> OperationRequest:
     if (caller := CALLER.get()) is None:
         return OperationRequest(verb, arguments, log)
-    name, address = (one.encode(errors="replace")[:NAME_BYTES_MAX].decode(errors="ignore") for one in caller[:2])
+    name, address = (text.encode(errors="replace")[:NAME_BYTES_MAX].decode(errors="ignore") for text in caller[:2])
     return OperationRequest(verb, arguments, log, name, address)

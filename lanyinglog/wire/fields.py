@@ -77,12 +77,12 @@ class Fields:
         """Validates and returns the fields in ``values``, by name. A missing nullable field is None."""
         found = {}
         for name, value in values.items():
-            found[name] = one = self._header.get(name)
-            if type(one) is int and value.type is int and value.low <= one <= value.high:
+            found[name] = given = self._header.get(name)
+            if type(given) is int and value.type is int and value.low <= given <= value.high:
                 continue  # most fields are numbers
-            if not value.fits(one):
+            if not value.fits(given):
                 # `repr` would end in a RecursionError for a value that is nested a thousand deep.
-                shown = reprlib.repr(one) if name in self._header else "missing"
+                shown = reprlib.repr(given) if name in self._header else "missing"
                 raise self.fail(f"{name} is {shown}, expected {value}")
         return found
 

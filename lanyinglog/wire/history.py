@@ -79,8 +79,8 @@ def _read_queries(body: bytes) -> tuple[CountQuery, ...]:
     queries = codec.unpack(body)
     if type(queries) is not list or not 1 <= len(queries) <= COUNT_FILTERS_MAX:
         raise ValueError(f"its body must be a list of 1 to {COUNT_FILTERS_MAX} queries")
-    for one in queries:
-        if type(one) is not list or len(one) != 2 or not _FILTERS.fits(one[0]) or not COUNT.fits(one[1]):
+    for query in queries:
+        if type(query) is not list or len(query) != 2 or not _FILTERS.fits(query[0]) or not COUNT.fits(query[1]):
             raise ValueError("a query is not a list of filters and a seq")
     return tuple((tuple(filters), after) for filters, after in queries)
 

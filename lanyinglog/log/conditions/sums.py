@@ -64,7 +64,7 @@ class RoundSums:
         """Computes the sums of a batch's ``increments``, or its refusal. Returns False if the batch has to wait. Later
         ones then leave its rows alone, or those might never all be free.
         """
-        names = [one.row for one in increments.values()]
+        names = [increment.row for increment in increments.values()]
         if all(name not in self._awaited and self._pending.count(name) == self._certain[name] for name in names):
             found = self._add(increments)
             if not isinstance(found, Refusal) or increments[found.position].row not in self._queued:
@@ -74,18 +74,18 @@ class RoundSums:
 
     def _add(self, increments: Mapping[int, Increment]) -> Sums | Refusal:
         sums: Sums = {}
-        for position, one in increments.items():
-            earlier = sums.setdefault(name := one.row, [])
+        for position, increment in increments.items():
+            earlier = sums.setdefault(name := increment.row, [])
             number, headers, seq = earlier[-1] if earlier else self._queued.get(name) or self._applied(*name)
             if number is None:
                 return Refusal(RefusalReason.NO_NUMBER, position, seq)
             if len(headers) > HEADER_BYTES_MAX:
                 return Refusal(RefusalReason.LARGE_HEADERS, position, seq)
-            if one.min is not None and number + one.by < one.min:
+            if increment.min is not None and number + increment.by < increment.min:
                 return Refusal(RefusalReason.CHANGED, position, seq)
-            if number + one.by not in NUMBERS:
+            if number + increment.by not in NUMBERS:
                 return Refusal(RefusalReason.OVERFLOW, position, seq)
-            earlier.append(NumberRow(number + one.by, headers, seq))
+            earlier.append(NumberRow(number + increment.by, headers, seq))
         return sums
 
     def _applied(self, table: str, key: bytes) -> NumberRow:
@@ -112,8 +112,8 @@ class RoundSums:
 def check_placeholders(batch: BatchView, increments: Mapping[int, Increment]) -> None:
     """Raises `BadRequest` unless the changes to each incremented row are exactly the placeholders."""
     wanted: dict[RowName, list[bytes]] = {}
-    for one in increments.values():
-        wanted.setdefault(one.row, []).append(one.placeholder)
+    for increment in increments.values():
+        wanted.setdefault(increment.row, []).append(increment.placeholder)
     found: dict[RowName, list[bytes]] = {name: [] for name in wanted}
     for run in changes_in(batch):
         for key, value in zip(run.keys, run.values, strict=True):

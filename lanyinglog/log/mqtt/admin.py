@@ -82,14 +82,14 @@ class MqttAdmin:
     def _find(self, client_id: str, owner: str | None) -> StoredSession:
         sessions = self._service.mqtt.sessions
         if owner is not None:
-            found = [one for one in [sessions.named(owner, client_id)] if one is not None]
+            found = [session for session in [sessions.named(owner, client_id)] if session is not None]
         else:
-            alike = takewhile(lambda one: one.client_id == client_id, sessions.table.after(client_id))
+            alike = takewhile(lambda session: session.client_id == client_id, sessions.table.after(client_id))
             found = list(islice(alike, OWNERS_NAMED_MAX))
         if not found:
             of_owner = "" if owner is None else f" of the owner {owner!r}"
             raise BadRequest(f"the log has no MQTT session with the client id {client_id!r}{of_owner}")
         if len(found) > 1:
-            owners = ", ".join(repr(one.owner) for one in found)
+            owners = ", ".join(repr(session.owner) for session in found)
             raise BadRequest(f"several owners use the client id {client_id!r}: name one, such as {owners}")
         return found[0]

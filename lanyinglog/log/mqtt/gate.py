@@ -32,7 +32,7 @@ class MqttGate:
         return at if id == incarnation else None
 
     def forget_ended_edges(self) -> None:
-        for id in [one for one in self._heard if isinstance(one, int) and one not in self._sessions.alive]:
+        for id in [sender for sender in self._heard if isinstance(sender, int) and sender not in self._sessions.alive]:
             del self._heard[id]
             self._queued.pop(id, None)
 

@@ -35,7 +35,7 @@ def decode_forward(content: bytes, incarnation: int) -> Forward:
     """Decodes the session updates that an edge has sent in its ``incarnation``. Raises `ProtocolError`."""
     try:
         answered, first, updates = codec.unpack_own(content)
-        if type(answered) is not int or type(first) is not int or any(type(one) is not bytes for one in updates):
+        if type(answered) is not int or type(first) is not int or any(type(update) is not bytes for update in updates):
             raise TypeError("a value has the wrong type")
     except (TypeError, ValueError) as error:
         raise ProtocolError(f"malformed updates of MQTT sessions: {error}") from error
@@ -61,7 +61,7 @@ def decode_report(content: bytes) -> EdgeReport:
     """Decodes the leader's report on an edge's updates. Raises `ProtocolError`."""
     try:
         number, has_space, events = codec.unpack_own(content)
-        return EdgeReport(int(number), bool(has_space), [_event(*codec.unpack_own(one)) for one in events])
+        return EdgeReport(int(number), bool(has_space), [_event(*codec.unpack_own(event)) for event in events])
     except (TypeError, ValueError) as error:
         raise ProtocolError(f"malformed results of MQTT sessions: {error}") from error
 

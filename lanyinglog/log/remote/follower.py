@@ -144,7 +144,7 @@ class FeedFollower:
         (low, high, earliest, alternatives, steady_s), at = self._wall
         ns = round((now - at) * 1e9)
         return WallTime(
-            low + ns, high + ns, earliest + ns, tuple(one + ns for one in alternatives), steady_s + now - at
+            low + ns, high + ns, earliest + ns, tuple(time_ns + ns for time_ns in alternatives), steady_s + now - at
         )
 
     def follow(self, now: float) -> Follow:

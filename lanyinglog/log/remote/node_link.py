@@ -124,7 +124,9 @@ class NodeLink:
         request = self.new_request()
         with trio.move_on_after(within_s * self.patience):
             await self.send(message, request)
-            while not (replies := [one.message for one in await self.receive() if one.request == request]):
+            while not (
+                replies := [received.message for received in await self.receive() if received.request == request]
+            ):
                 pass
             if isinstance(reply := replies[0], Error):
                 raise reply.exception()
@@ -146,7 +148,7 @@ class NodeLink:
         try:
             if self._ended is not None:
                 raise NoLeader(self._ended)
-            frames = b"".join([self._wire.send(*one) for one in messages])
+            frames = b"".join([self._wire.send(*numbered) for numbered in messages])
             try:
                 await self._stream.send_all(frames)
             except BaseException as error:

@@ -241,7 +241,9 @@ class RemoteProposer:
             self._admitted = trio.Event()
             with suppress(Busy):  # they are reported again
                 if due := self._upkeep.to_send(self._reader.access, trio.current_time(), ADMISSIONS_AGAIN_S):
-                    report = PeerRequest("admitted", {"admissions": [list(one) for one in due]}, self._reader.name)
+                    report = PeerRequest(
+                        "admitted", {"admissions": [list(admission) for admission in due]}, self._reader.name
+                    )
                     self._requests.submit(report, sum(map(len, report.body())), lambda _: None)
 
 

@@ -186,7 +186,7 @@ class RemoteReader:
         known = [address_in(self._log.view.clients.get(node)) for node in route.nodes]
         if self._log.view.node in route.nodes:
             known.insert(0, self._feed.address)
-        return list(dict.fromkeys(one.shifted(route.port_offset) for one in known if one is not None))
+        return list(dict.fromkeys(address.shifted(route.port_offset) for address in known if address is not None))
 
     def statistics(self) -> FeedStatistics:
         is_fed = self._log.is_following and self.problem is None

@@ -33,15 +33,17 @@ def choose_port_offsets(
     Logs get consecutive ports, unless nodes share a machine: then their own ports are consecutive. Offsets with a port
     that is ``in_use`` are skipped, but it is an error if that is the ``first`` which the user asked for.
     """
-    hosts = Counter("" if one.is_loopback else one.host for one in addresses)
+    hosts = Counter("" if address.is_loopback else address.host for address in addresses)
     step = LOG_PORT_STEP if "" in hosts or max(hosts.values()) > 2 else 1
-    taken = {one.shifted(offset) for one in addresses for offset in (0, *(route.port_offset for route in routes))}
+    taken = {
+        address.shifted(offset) for address in addresses for offset in (0, *(route.port_offset for route in routes))
+    }
     offsets: list[int] = []
     for offset in range(LOG_PORT_OFFSET if first is None else first, PORT_MAX, step):
-        wanted = sorted(one.shifted(offset) for one in addresses)
-        if max(one.port for one in wanted) > PORT_MAX:
+        wanted = sorted(address.shifted(offset) for address in addresses)
+        if max(address.port for address in wanted) > PORT_MAX:
             break
-        busy = next((one for one in wanted if one in taken), None) or in_use(offset)
+        busy = next((address for address in wanted if address in taken), None) or in_use(offset)
         if busy is not None and offset == first:
             raise BadRequest(f"with the port offset {first}, the log would listen at {busy}, which is in use")
         if busy is None:

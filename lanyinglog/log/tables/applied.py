@@ -90,7 +90,7 @@ class AppliedTables:
 
     def may_have_rows(self, table: str) -> bool:
         """False if ``table`` is surely empty. It needs no read."""
-        return table in self.sizes or any(table in one.writers for one in self.unwritten.and_later())
+        return table in self.sizes or any(table in changes.writers for changes in self.unwritten.and_later())
 
     def read(self, query: GetQuery | ScanQuery) -> RowPage:
         """Reads the rows of ``query`` from the disk, and overlays the unwritten changes, in one call."""

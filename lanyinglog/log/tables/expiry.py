@@ -102,14 +102,18 @@ class RowExpiry:
                 self._scans = await self._wanted_scans() if self._proposer.leads else {}
             except LanyingError as error:
                 self._warn(AGES_TABLE, error)
-            reader.tables.expiry_problem = next((one.problem for one in self._scans.values() if one.problem), None)
+            reader.tables.expiry_problem = next((scan.problem for scan in self._scans.values() if scan.problem), None)
             await trio.sleep(TICK_S)
 
     async def _wanted_scans(self) -> dict[str, ExpiryScan]:
         tables = self._reader.tables
         limits: dict[str, MaxAge | AgeOfRow] = {**self._own_ages, **await tables.max_ages()}
         known = {(scan.table, scan.limit): scan for scan in self._scans.values()}
-        return {one[0]: known.get(one) or ExpiryScan(*one) for one in limits.items() if tables.may_have_rows(one[0])}
+        return {
+            table: known.get((table, limit)) or ExpiryScan(table, limit)
+            for table, limit in limits.items()
+            if tables.may_have_rows(table)
+        }
 
     async def _take_turn(self, scan: ExpiryScan) -> None:
         kept, ends_at = 0, trio.current_time() + TICK_S

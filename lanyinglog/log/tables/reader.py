@@ -102,17 +102,18 @@ class TableReader:
         self._disk.check_available()
         check = partial(self._check_current, self._view)
         changes = await self._disk.run(partial(self._store.owned_changes, self._view.unwritten_rows()), check)
-        changed, after = {one[:2] for one in changes}, (owner or "", "")
+        changed = {(row_owner, table) for row_owner, table, _ in changes}
+        after = (owner or "", "")
         while owner in (None, after[0]):
             if not (page := await self._disk.run(partial(self._store.owned_page, after, OWNED_PAGE_ROWS), check)):
                 break
-            for one in page:
-                if owner in (None, one[0]) and one[:2] not in changed:
-                    yield one
+            for row_owner, table, size in page:
+                if owner in (None, row_owner) and (row_owner, table) not in changed:
+                    yield row_owner, table, size
             after = page[-1][:2]
-        for one in changes:
-            if owner in (None, one[0]) and one[2].rows:
-                yield one
+        for row_owner, table, size in changes:
+            if owner in (None, row_owner) and size.rows:
+                yield row_owner, table, size
 
     async def tables_of(self, owner: str) -> list[str]:
         """The tables in which ``owner`` has rows."""
@@ -139,5 +140,5 @@ class TableReader:
     async def totals(self) -> dict[str, int]:
         """The number of tables, their rows and bytes, and the limit on those, for the operation ``log_info``."""
         sizes = (await self.sizes()).values()
-        rows, size = sum(one.rows for one in sizes), sum(one.bytes for one in sizes)
+        rows, size = sum(table.rows for table in sizes), sum(table.bytes for table in sizes)
         return {"tables": len(sizes), "table_rows": rows, "table_bytes": size, "max_table_bytes": TABLES_BYTES_MAX}

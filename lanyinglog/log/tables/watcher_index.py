@@ -64,7 +64,7 @@ class KeyIndex:
         work = 0
         for topic in filter(self._lengths.__contains__, runs):
             lengths = sorted(self._lengths[topic])
-            for message in (one for item in runs[topic] for one in keyed_messages(item)):
+            for message in (keyed for item in runs[topic] for keyed in keyed_messages(item)):
                 key, alone = message.key + b"\0", None
                 for length in lengths:
                     if length > len(key):

@@ -59,7 +59,9 @@ class Upkeep:
         if now < self._resend_at:
             return unsent
         self._resend_at = now + again_s
-        self.pending = {mark: one for mark, one in self.pending.items() if not access.has_admission(one)}
+        self.pending = {
+            mark: admission for mark, admission in self.pending.items() if not access.has_admission(admission)
+        }
         return list(dict.fromkeys((*islice(self.pending.values(), AT_ONCE_MAX), *unsent)))
 
     def hear(self, admission: Admission) -> None:
@@ -70,7 +72,7 @@ class Upkeep:
     def proposal(self, access: Access, wall: WallTime) -> bytes | None:
         """The body of the leader's next command, or None if all is in order."""
         heard = [self._heard.pop(mark) for mark in list(islice(self._heard, AT_ONCE_MAX))]
-        admissions = [one for one in heard if not access.has_admission(one)]
+        admissions = [admission for admission in heard if not access.has_admission(admission)]
         corrections = list(islice(self._corrections(access, wall), AT_ONCE_MAX))
         return encode_upkeep(admissions, corrections) if admissions or corrections else None
 
@@ -94,10 +96,10 @@ def _corrected(revocation: Revocation, wall: WallTime) -> tuple[int, bool] | Non
     made_ns = revocation.made_ns(now_ns)
     if made_ns > now_ns + SKEW_NS:
         # This clock may just have jumped backwards. The present alone would then revive tokens at the other nodes.
-        possible_ns = [one for one in wall.candidates_ns if now_ns <= one < made_ns - AHEAD_NS_MIN]
+        possible_ns = [time_ns for time_ns in wall.candidates_ns if now_ns <= time_ns < made_ns - AHEAD_NS_MIN]
         return (max(possible_ns), False) if possible_ns else None
     if now_ns - made_ns > 2 * STEADY_NS:
         return now_ns, False
-    next_ns = min(one for one in revocation.times_ns if one > made_ns)
+    next_ns = min(time_ns for time_ns in revocation.times_ns if time_ns > made_ns)
     wait_ns = min(STEADY_NS, (next_ns - SKEW_NS - made_ns) * 3 // 4)
     return (made_ns, True) if min(wall.low_ns - made_ns, wall.steady_s * SECOND_NS) >= wait_ns else None

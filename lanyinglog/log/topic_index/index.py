@@ -49,7 +49,7 @@ POSTING_BYTES = 2_048
 
 def gaps_between(covered: Iterable[range], first: int, last: int) -> Iterator[range]:
     """The entries from ``first`` to ``last`` that are in none of ``covered``."""
-    for taken in sorted(covered, key=lambda one: one.start):
+    for taken in sorted(covered, key=lambda entries: entries.start):
         if first < min(taken.start, last + 1):
             yield range(first, min(taken.start, last + 1))
         first = max(first, taken.stop)
@@ -94,12 +94,12 @@ class TopicIndex:
     @property
     def segments(self) -> list[IndexSegment]:
         """The usable segments, in log order."""
-        return [one for one in self._segments if not one.damaged]
+        return [segment for segment in self._segments if not segment.damaged]
 
     @property
     def has_damage(self) -> bool:
         """Whether a reader has found a segment damaged, which the next `step` drops."""
-        return any(one.damaged for one in self._segments)
+        return any(segment.damaged for segment in self._segments)
 
     @property
     def last_index(self) -> int:
@@ -108,7 +108,7 @@ class TopicIndex:
 
     def has_trimmed(self, first: int) -> bool:
         """Whether a segment has entries before ``first``."""
-        return any(one.head.first_index < first for one in self._segments[:1])
+        return any(segment.head.first_index < first for segment in self._segments[:1])
 
     def gaps(self) -> list[range]:
         """The stored and applied entries that no segment covers."""
@@ -118,13 +118,13 @@ class TopicIndex:
         """Opens the segment files that are whole and of this log, and removes all others. A crash during a merge can
         leave its result beside its inputs, and then the result wins.
         """
-        found = [one for one in map(self._open_segment, self._files.names()) if one is not None]
+        found = [segment for segment in map(self._open_segment, self._files.names()) if segment is not None]
         kept: list[IndexSegment] = []
-        for segment in sorted(found, key=lambda one: (one.head.first_index, -one.head.last_index)):
+        for segment in sorted(found, key=lambda segment: (segment.head.first_index, -segment.head.last_index)):
             if not kept or segment.head.first_index > kept[-1].head.last_index:
                 kept.append(segment)
         self._segments = tuple(kept)
-        for name in set(self._files.names()) - {one.head.name for one in kept}:
+        for name in set(self._files.names()) - {segment.head.name for segment in kept}:
             self._files.remove(name)
 
     def _open_segment(self, name: str) -> IndexSegment | None:
@@ -146,16 +146,20 @@ class TopicIndex:
         more to do. Raises `OSError` if a file can't be written, and can be called again afterwards.
         """
         first, stored = self._store.bounds()[0], self._store.applied()
-        self.rebuilt += sum(one.damaged for one in self._segments)
-        self._replace([one for one in self._segments if one.damaged or one.head.last_index < first], None)
+        self.rebuilt += sum(segment.damaged for segment in self._segments)
+        self._replace(
+            [segment for segment in self._segments if segment.damaged or segment.head.last_index < first], None
+        )
         budget = SLICE_POSTINGS
         newest = self._open_gaps(first, stored)[-1:]
         if newest and newest[0][-1] == stored and stored in recent:
             fresh = range(max(newest[0].start, next(iter(recent))), stored + 1)
             budget += MERGE_SHARE * sum(self._guarded(self._build(fresh, recent)))
-        merging = {one for inputs, _ in self._merges for one in inputs}
+        merging = {segment for inputs, _ in self._merges for segment in inputs}
         # A segment that begins with trimmed entries is not merged, so that it will be dropped.
-        inputs = choose_merge([one for one in self._segments if one not in merging and one.head.first_index >= first])
+        inputs = choose_merge(
+            [segment for segment in self._segments if segment not in merging and segment.head.first_index >= first]
+        )
         if inputs:
             self._merges.append((inputs, self._guarded(self._merge(inputs))))
         if self.wants_cut and self.has_trimmed(first) and self._segments[0] not in merging:
@@ -210,13 +214,13 @@ class TopicIndex:
     def _cut(self, old: IndexSegment, first: int) -> Steps[None]:
         """Replaces ``old`` by a segment that begins at entry ``first``. The name of a topic may be personal data."""
         head = old.head._replace(first_index=first, first_seq=self._store.record(first).first_seq)
-        kept = ([one for one in leaf if numbers_of(one)[1] >= first] for leaf in old.leaves())
+        kept = ([posting for posting in leaf if numbers_of(posting)[1] >= first] for leaf in old.leaves())
         for work in self._rewrite([old], head, kept):
             yield max(work, PAGE_ITEMS // 2)  # a page that was read for nothing is work too
 
     def _rewrite(self, inputs: Sequence[IndexSegment], head: SegmentHead, chunks: Iterable[list[bytes]]) -> Steps[None]:
         segment = yield from self._write(head, chunks)
-        if all(one in self._segments for one in inputs):
+        if all(source in self._segments for source in inputs):
             self._replace(inputs, segment)
         else:  # an input was dropped meanwhile, and another segment may have its entries by now
             self._files.remove(head.name)
@@ -235,7 +239,7 @@ class TopicIndex:
             raise
 
     def _replace(self, old: Sequence[IndexSegment], new: IndexSegment | None) -> None:
-        kept = [one for one in (*self._segments, new) if one is not None and one not in old]
-        self._segments = tuple(sorted(kept, key=lambda one: one.head.first_index))
+        kept = [segment for segment in (*self._segments, new) if segment is not None and segment not in old]
+        self._segments = tuple(sorted(kept, key=lambda segment: segment.head.first_index))
         for segment in old:
             self._files.remove(segment.head.name)

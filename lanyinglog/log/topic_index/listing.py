@@ -46,7 +46,7 @@ class LogView:
         return range(self.first_seq, self.purged.seq_of(topic) + 1)
 
     def segments_from(self, seq: int) -> list[IndexSegment]:
-        return [one for one in self.segments if one.head.last_seq >= seq]
+        return [segment for segment in self.segments if segment.head.last_seq >= seq]
 
     def unindexed(self, seqs: Seqs, *, first_index: int = 0) -> Iterator[tuple[list[Subtotal], int]]:
         """For each entry in a gap, from ``first_index`` on: its runs that count, and the work of finding them."""
@@ -127,11 +127,13 @@ class _FirstTopics:
 
     def add(self, subtotals: Sequence[Subtotal]) -> None:
         totals = self.totals
-        for one in subtotals:
-            if (old := totals.get(one[0])) is not None:
-                totals[one[0]] = one[0], old[1] + one[1], old[2] + one[2], max(old[3], one[3]), max(old[4], one[4])
-            elif self.last is None or one[0] < self.last:
-                totals[one[0]] = one
+        for subtotal in subtotals:
+            topic = subtotal[0]
+            if (old := totals.get(topic)) is not None:
+                _, messages, size, last_seq, last_index = subtotal
+                totals[topic] = topic, old[1] + messages, old[2] + size, max(old[3], last_seq), max(old[4], last_index)
+            elif self.last is None or topic < self.last:
+                totals[topic] = subtotal
         if len(totals) >= self._count + (0 if self.last is None else self._count // 4 + 1):
             self.totals = dict(sorted(totals.items())[: self._count])
             self.last = next(reversed(self.totals))

@@ -23,13 +23,13 @@ _TIER_RATIO = 4
 
 def choose_merge(segments: Sequence[IndexSegment]) -> Sequence[IndexSegment]:
     """`FANOUT` neighbours among ``segments``, which are in log order, or none if no tier has that many."""
-    small = [one for one in segments if one.postings <= MERGED_POSTINGS_MAX]
+    small = [segment for segment in segments if segment.postings <= MERGED_POSTINGS_MAX]
     breaks = [at for at, (a, b) in enumerate(pairwise(small), 1) if a.head.last_index + 1 != b.head.first_index]
     for start, stop in pairwise([0, *breaks, len(small)]):
         while stop - start >= FANOUT:
             # A tier reaches to the last segment that is nearly as large as the largest. Small ones in between belong to
             # it, or they would stay for ever.
-            sizes = [max(one.postings, POSTINGS_MIN) for one in small[start:stop]]
+            sizes = [max(segment.postings, POSTINGS_MIN) for segment in small[start:stop]]
             least = max(sizes) // _TIER_RATIO
             tier = max(at for at, size in enumerate(sizes, 1) if size > least)
             if tier >= FANOUT:

@@ -66,10 +66,10 @@ class LogCounts:
             self.topics, self._counted, before = TopicSample(), None, None
         for segment in view.segments_from(max(view.first_seq, before.last_seq + 1 if before else 0)):
             for subtotals, _ in indexed(segment, view.visible):
-                self.topics.add((one[0], one[3]) for one in subtotals)
+                self.topics.add((topic, last_seq) for topic, _, _, last_seq, _ in subtotals)
                 yield PAGE_ITEMS
         for subtotals, work in view.unindexed(view.visible, first_index=before.last_index + 1 if before else 0):
-            self.topics.add((one[0], one[3]) for one in subtotals)
+            self.topics.add((topic, last_seq) for topic, _, _, last_seq, _ in subtotals)
             yield work
         # Drop the segments: a reference to one would keep its file open after it is deleted.
         self._counted = replace(view, segments=(), recent={})
@@ -93,9 +93,9 @@ def _count_purged(view: LogView) -> Steps[int]:
     for prefix in prefixes:
         for segment in view.segments_from(view.first_seq):
             for subtotals, _ in indexed(segment, view.hidden, prefix):
-                messages += sum(one[1] for one in subtotals)
+                messages += sum(count for _, count, _, _, _ in subtotals)
                 yield PAGE_ITEMS
     for subtotals, work in view.unindexed(view.hidden):
-        messages += sum(one[1] for one in subtotals)
+        messages += sum(count for _, count, _, _, _ in subtotals)
         yield work
     return messages

@@ -79,7 +79,7 @@ class Births:
     def hear(self, incarnations: Iterable[int], seq: int, connected: Container[int]) -> None:
         """Notes that ``incarnations`` have outlived ``seq``, and forgets those that are not ``connected``."""
         heard = self.heard | {id: max(seq, self.heard.get(id, 0)) for id in incarnations}
-        self.heard = {id: one for id, one in heard.items() if id in connected}
+        self.heard = {id: heard_seq for id, heard_seq in heard.items() if id in connected}
         self.changes[_HEARD] = b""
 
     def lateness(self, keys: WillKeys, epoch: int, alive_seq: int) -> Lateness:

@@ -170,7 +170,7 @@ def _many(shape: _Shape, most: int = 1 << 16) -> _Shape:
 
 def _record(*shapes: _Shape, make: Callable[..., Any] = lambda *values: values) -> _Shape:
     is_list = _plain(list)
-    return lambda values: make(*[shape(one) for shape, one in zip(shapes, is_list(values), strict=True)])
+    return lambda values: make(*[shape(value) for shape, value in zip(shapes, is_list(values), strict=True)])
 
 
 def _extended(shape: _Shape, least: int, *defaults: object) -> _Shape:

@@ -62,7 +62,9 @@ class Outbox:
     @property
     def held_seq(self) -> int:
         """The seq from which retention must keep messages, because some are not forwarded yet."""
-        return min((one.forwarded + 1 for one in self.by_log.values() if one.is_waiting), default=SEQ_MAX)
+        return min(
+            (progress.forwarded + 1 for progress in self.by_log.values() if progress.is_waiting), default=SEQ_MAX
+        )
 
     def note_stored(self, runs: Sequence[SkimmedRun], first_seq: int, entry: int) -> bool:
         """Notes a batch that ``main`` has stored. Returns whether it has messages to forward."""

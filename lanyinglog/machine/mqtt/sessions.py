@@ -254,8 +254,8 @@ class MqttSessions:
         if operation == commands.JOINT_PUBLISH:
             if at.level < JOINT_PUBLISH_SINCE:
                 raise BadRequest("the log's feature level does not support joint publishes yet")
-            for one in fields:
-                self._connected(incarnation, one)
+            for session_epoch in fields:
+                self._connected(incarnation, session_epoch)
             return None
         if stored.count:
             raise BadRequest("this update of an MQTT session can't have a batch")
@@ -264,8 +264,8 @@ class MqttSessions:
             return SessionResult(self.table.whole(session), stored, is_present)
         if operation == commands.CLOSE:
             return SessionResult(self._close(self._connected(incarnation, epoch), fields, at), stored)
-        for one, position in fields:
-            if (found := self.table.by_epoch.get(one)) is not None and found.incarnation == incarnation:
+        for session_epoch, position in fields:
+            if (found := self.table.by_epoch.get(session_epoch)) is not None and found.incarnation == incarnation:
                 if operation == commands.POSITIONS:
                     self._put(found, moved(found, position, at.last_seq))
                 elif operation == commands.ACKNOWLEDGED:
@@ -351,13 +351,15 @@ class MqttSessions:
         if added > 0:
             limit = shared_limits().subscriptions
             _check_share(limit, owner, table.held_subscriptions, used=table.subscriptions, more=added)
-        shared = {one.filter: one for one in update.subscribe}.values()
+        shared = {subscription.filter: subscription for subscription in update.subscribe}.values()
         for name, filters in self._new_groups(shared, owner).items():
             values = (shared_options(filters), at.last_seq + 1, *([owner] if owner else []))
             self.groups.change(encode_change("create", name, *values), at)
             if update.logs and at.level >= MQTT_OUTBOX_SINCE:
-                named = next(one.filter for one in shared if one.group == name)
-                self.shared_starts[name] = {one.log: dict(one.starts).get(named, one.position) for one in update.logs}
+                named = next(subscription.filter for subscription in shared if subscription.group == name)
+                self.shared_starts[name] = {
+                    place.log: dict(place.starts).get(named, place.position) for place in update.logs
+                }
                 self._changed_starts.add(name)
         if change.removed or change.put or (before and (update.unsubscribe or update.retained_sent)):
             self._has_changed_subscriptions = True
@@ -376,7 +378,9 @@ class MqttSessions:
 
     def _new_groups(self, subscriptions: Iterable[NewSubscription], owner: str) -> dict[str, Sequence[str]]:
         """The groups to create, with their filters. Raises now whatever creating them would raise."""
-        wanted = {one.group: one.group_filters for one in subscriptions if one.group}
+        wanted = {
+            subscription.group: subscription.group_filters for subscription in subscriptions if subscription.group
+        }
         for name, filters in wanted.items():
             GroupSettings.of(shared_options(filters))
             if check_group(name) in self.groups.table:

@@ -58,28 +58,28 @@ class SessionSubscriptions:
         """How many are not shared."""
         return len(self) - self._shared
 
-    def put(self, one: StoredSubscription) -> StoredSubscription | None:
+    def put(self, subscription: StoredSubscription) -> StoredSubscription | None:
         """Adds ``subscription``, and returns the active one of the same filter that it replaces, if any."""
-        if one.until is not None:
-            self._ended[one], self._first_until = None, min(self._first_until, one.until)
+        if subscription.until is not None:
+            self._ended[subscription], self._first_until = None, min(self._first_until, subscription.until)
             return None
-        old, self.active[one.filter] = self.active.get(one.filter), one
-        self._shared += bool(one.group) - bool(old and old.group)
+        old, self.active[subscription.filter] = self.active.get(subscription.filter), subscription
+        self._shared += bool(subscription.group) - bool(old and old.group)
         return old
 
-    def remove(self, one: StoredSubscription) -> None:
-        if one.until is None:
-            del self.active[one.filter]
-            self._shared -= bool(one.group)
+    def remove(self, subscription: StoredSubscription) -> None:
+        if subscription.until is None:
+            del self.active[subscription.filter]
+            self._shared -= bool(subscription.group)
         else:
-            del self._ended[one]
+            del self._ended[subscription]
 
     def passed(self, position: int) -> list[StoredSubscription]:
         """The ended subscriptions that select nothing beyond ``position``."""
         if position < self._first_until:
             return []
-        self._first_until = min((one.until or 0 for one in self._ended), default=SEQ_MAX)
-        return [one for one in self._ended if (one.until or 0) <= position]
+        self._first_until = min((ended.until or 0 for ended in self._ended), default=SEQ_MAX)
+        return [ended for ended in self._ended if (ended.until or 0) <= position]
 
     def change_for(self, update: SessionUpdate, position: int, last_seq: int, most: int) -> SubscriptionChange:
         """Plans the change that ``update`` makes at ``position``, in a log that ends at ``last_seq``, without applying
@@ -96,16 +96,20 @@ class SessionSubscriptions:
             return put.get(name) or (None if name in gone else self.active.get(name))
 
         for name, sent_seq in update.unsubscribe:
-            if (one := current(name)) is not None:
-                gone[name], until = one, min(sent_seq, last_seq)
-                if not one.group and until > max(one.since, position):
-                    ended.append(one._replace(until=until, retained_after=None))
+            if (subscription := current(name)) is not None:
+                gone[name], until = subscription, min(sent_seq, last_seq)
+                if not subscription.group and until > max(subscription.since, position):
+                    ended.append(subscription._replace(until=until, retained_after=None))
         for name, retained_seq, after in update.retained_sent:
-            one = current(name)
-            if one is not None and one.retained_seq == retained_seq and one.retained_after is not None:
-                put[name] = one._replace(retained_after=after)
+            subscription = current(name)
+            if (
+                subscription is not None
+                and subscription.retained_seq == retained_seq
+                and subscription.retained_after is not None
+            ):
+                put[name] = subscription._replace(retained_after=after)
         # Nothing older is for a session without subscriptions, and so it can't fall behind retention.
-        if not ended and self.plain == len(passed) + sum(not one.group for one in gone.values()):
+        if not ended and self.plain == len(passed) + sum(not subscription.group for subscription in gone.values()):
             position = last_seq
         for new in update.subscribe:
             put[new.filter] = _subscribed(current(new.filter), new, last_seq)
@@ -121,8 +125,8 @@ class FiltersAfter(Container[str]):
 
     def __init__(self, subscriptions: SessionSubscriptions, change: SubscriptionChange) -> None:
         self._before = subscriptions.active
-        self._changed = {one.filter: False for one in change.removed if one.until is None}
-        self._changed |= {one.filter: True for one in change.put if one.until is None}
+        self._changed = {subscription.filter: False for subscription in change.removed if subscription.until is None}
+        self._changed |= {subscription.filter: True for subscription in change.put if subscription.until is None}
 
     def __contains__(self, name: object) -> bool:
         return isinstance(name, str) and self._changed.get(name, name in self._before)

@@ -69,7 +69,7 @@ class SessionTable:
 
     def after(self, name: str) -> Iterator[StoredSession]:
         """The sessions whose names follow ``name``, in order."""
-        return (self.by_epoch[self._epochs[one]] for one in self._epochs.irange(name, inclusive=(False, True)))
+        return (self.by_epoch[self._epochs[later]] for later in self._epochs.irange(name, inclusive=(False, True)))
 
     def subscriptions_of(self, session: StoredSession) -> SessionSubscriptions:
         """The subscriptions of ``session``, which the caller must not change."""
@@ -117,10 +117,14 @@ class SessionTable:
             self.changed[_SESSION + _NUMBER.pack(number)] = session
         left = self._apply(session, subscriptions, change.removed, change.put)
         if not (subscriptions.is_inline or is_inline):
-            self.changed_subscriptions.update({(number, one.filter, one.until): None for one in change.removed})
+            self.changed_subscriptions.update(
+                {(number, subscription.filter, subscription.until): None for subscription in change.removed}
+            )
         if not is_inline:
             written = subscriptions if subscriptions.is_inline else change.put
-            self.changed_subscriptions.update({(number, one.filter, one.until): one for one in written})
+            self.changed_subscriptions.update(
+                {(number, subscription.filter, subscription.until): subscription for subscription in written}
+            )
         subscriptions.is_inline = is_inline
         if not subscriptions:
             del self._subscriptions[number]
@@ -134,12 +138,12 @@ class SessionTable:
         put: Iterable[StoredSubscription],
     ) -> set[str]:
         before, groups = len(subscriptions), Counter[str]()
-        for one in removed:
-            subscriptions.remove(one)
-            groups[one.group] -= 1
-        for one in put:
-            groups[one.group] += 1
-            if (old := subscriptions.put(one)) is not None:
+        for subscription in removed:
+            subscriptions.remove(subscription)
+            groups[subscription.group] -= 1
+        for subscription in put:
+            groups[subscription.group] += 1
+            if (old := subscriptions.put(subscription)) is not None:
                 groups[old.group] -= 1
         del groups[""]
         for group, step in groups.items():
@@ -190,9 +194,14 @@ class SessionTable:
 
     def take_changes(self) -> Mapping[bytes, bytes | None]:
         changed, self.changed = self.changed, {}
-        rows = {key: None if one is None else codec.pack(self._row(key, one)) for key, one in changed.items()}
+        rows = {
+            key: None if session is None else codec.pack(self._row(key, session)) for key, session in changed.items()
+        }
         subscriptions, self.changed_subscriptions = self.changed_subscriptions, {}
-        rows.update((_key(*key), None if one is None else codec.pack(one)) for key, one in subscriptions.items())
+        rows.update(
+            (_key(*key), None if subscription is None else codec.pack(subscription))
+            for key, subscription in subscriptions.items()
+        )
         return rows
 
     def _row(self, key: bytes, session: StoredSession) -> tuple[Any, ...]:
@@ -206,8 +215,8 @@ class SessionTable:
         in_rows: dict[bytes, list[StoredSubscription]] = {}
         for key, row in rows.items():
             if key.startswith(_SUBSCRIPTION):
-                one = StoredSubscription._make(codec.unpack_own(row))
-                in_rows.setdefault(key[1 : 1 + _NUMBER.size], []).append(one)
+                subscription = StoredSubscription._make(codec.unpack_own(row))
+                in_rows.setdefault(key[1 : 1 + _NUMBER.size], []).append(subscription)
         for key, row in rows.items():
             if key.startswith(_SESSION):
                 *first, deadline_ms = codec.unpack_own(row)

@@ -41,7 +41,7 @@ def moved_in_logs(
     """Returns ``session`` advanced to ``positions`` in other logs, which add the starts of its ``filters``. Positions
     in logs without a route are dropped.
     """
-    logs = {one.log: one for one in session.logs}
+    logs = {place.log: place for place in session.logs}
     for new in positions:
         old = logs.get(new.log)
         if old is None or old.era != new.era:
@@ -58,17 +58,17 @@ def with_acknowledged(session: StoredSession, reported: Sequence[Acknowledged]) 
     """
     if not (reported or session.acknowledged):
         return session
-    positions = {("", 0): session.position} | {(one.log, one.era): one.position for one in session.logs}
+    positions = {("", 0): session.position} | {(place.log, place.era): place.position for place in session.logs}
     kept, room = [], SEQ_BYTES * MISSING_ACKS_MAX
-    for one in {one.log: one for one in (*session.acknowledged, *reported)}.values():
-        if one.through > positions.get((one.log, one.era), SEQ_MAX) and len(one.missing) <= room:
-            kept.append(one)
-            room -= len(one.missing)
+    for record in {record.log: record for record in (*session.acknowledged, *reported)}.values():
+        if record.through > positions.get((record.log, record.era), SEQ_MAX) and len(record.missing) <= room:
+            kept.append(record)
+            room -= len(record.missing)
     return session._replace(acknowledged=tuple(kept))
 
 
 def check_starts(session: StoredSession, most: int) -> None:
-    if sum(len(one.starts) for one in session.logs) > most:
+    if sum(len(place.starts) for place in session.logs) > most:
         raise Busy(f"{most} subscriptions of this session begin beyond its positions: acknowledge its messages")
 
 
@@ -76,12 +76,12 @@ def interrupted(session: StoredSession, last_seq: int) -> StoredSession:
     """Returns ``session`` with everything up to ``last_seq`` marked as possibly sent, for a connection that could not
     say how far it has sent.
     """
-    return session._replace(sent_seq=last_seq, logs=tuple(one._replace(sent_seq=SEQ_MAX) for one in session.logs))
+    return session._replace(sent_seq=last_seq, logs=tuple(place._replace(sent_seq=SEQ_MAX) for place in session.logs))
 
 
 def _with_inbound(session: StoredSession, released: Sequence[int], received: Sequence[int]) -> StoredSession:
     gone = set(released)
-    ids = (*[one for one in session.inbound if one not in gone], *received)
+    ids = (*[packet_id for packet_id in session.inbound if packet_id not in gone], *received)
     _check_ids(ids)
     return session._replace(inbound=ids)
 
@@ -89,17 +89,17 @@ def _with_inbound(session: StoredSession, released: Sequence[int], received: Seq
 def _with_outbound(session: StoredSession, update: SessionUpdate) -> StoredSession:
     completed, delivered, begun_seq = set(update.completed), set(update.delivered), session.begun_seq
     kept = [
-        one._replace(is_received=True) if one.packet_id in delivered else one
-        for one in session.outbound
-        if one.packet_id not in completed
+        packet._replace(is_received=True) if packet.packet_id in delivered else packet
+        for packet in session.outbound
+        if packet.packet_id not in completed
     ]
-    for one in update.begun:
-        if not one.retained_key:
-            if one.seq <= begun_seq:
-                raise BadRequest(f"QoS 2 delivery has reached seq {begun_seq}, so it can't begin {one.seq}")
-            begun_seq = one.seq
+    for packet in update.begun:
+        if not packet.retained_key:
+            if packet.seq <= begun_seq:
+                raise BadRequest(f"QoS 2 delivery has reached seq {begun_seq}, so it can't begin {packet.seq}")
+            begun_seq = packet.seq
     packets = (*kept, *update.begun)
-    _check_ids([one.packet_id for one in packets])
+    _check_ids([packet.packet_id for packet in packets])
     return session._replace(outbound=packets, begun_seq=begun_seq)
 
 

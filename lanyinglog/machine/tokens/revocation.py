@@ -38,7 +38,7 @@ class Revocation(NamedTuple):
         """The time at which it counts as made: the latest of ``times_ns`` that is not in the future at ``now_ns``, or
         else the earliest.
         """
-        return next((one for one in self.times_ns if one <= now_ns + SKEW_NS), self.times_ns[-1])
+        return next((time_ns for time_ns in self.times_ns if time_ns <= now_ns + SKEW_NS), self.times_ns[-1])
 
     def covers(self, issued_at: int, now_ns: int) -> bool:
         """Whether it voids a token with this ``iat``."""
@@ -56,14 +56,16 @@ class Revocation(NamedTuple):
         if other is None:
             return self
         floor = max(self.times_ns[-1], other.times_ns[-1])
-        both = self.with_times(one for one in (*self.times_ns, *other.times_ns) if one >= floor)
+        both = self.with_times(time_ns for time_ns in (*self.times_ns, *other.times_ns) if time_ns >= floor)
         return both._replace(entry=max(self.entry, other.entry))
 
     def keeping(self, times_ns: Iterable[int]) -> Revocation:
         """A copy that has ``times_ns`` again, if `joined` has dropped them for lack of space. Only its latest and its
         earliest time take precedence."""
         latest, earliest = self.times_ns[0], self.times_ns[-1]
-        by_priority = dict.fromkeys((latest, earliest, *(one for one in times_ns if one > earliest), *self.times_ns))
+        by_priority = dict.fromkeys(
+            (latest, earliest, *(time_ns for time_ns in times_ns if time_ns > earliest), *self.times_ns)
+        )
         return self._replace(times_ns=tuple(sorted(list(by_priority)[:TIMES_MAX], reverse=True)))
 
     def as_row(self) -> list[int]:
@@ -90,12 +92,15 @@ class Admission(NamedTuple):
     @classmethod
     def of(cls, values: Any) -> Admission:
         """Validates ``values`` as an admission, or raises `TypeError`."""
-        one = cls(*values)
-        if tuple(map(type, one)) != (bytes, str, str, int, int) or len(one.fingerprint) != FINGERPRINT_BYTES:
+        admission = cls(*values)
+        if (
+            tuple(map(type, admission)) != (bytes, str, str, int, int)
+            or len(admission.fingerprint) != FINGERPRINT_BYTES
+        ):
             raise TypeError("malformed token admission")
-        if not 0 <= one.issued_at < (1 << 63) // SECOND_NS:
+        if not 0 <= admission.issued_at < (1 << 63) // SECOND_NS:
             raise TypeError("the iat of an admission is out of range")
-        return one
+        return admission
 
 
 class Correction(NamedTuple):
@@ -113,7 +118,7 @@ class Correction(NamedTuple):
     @classmethod
     def of(cls, values: Any) -> Correction:
         """Validates ``values`` as a correction, or raises `TypeError`."""
-        one = cls(*values)
-        if tuple(map(type, one)) != (str, str, int, int, int, bool):
+        correction = cls(*values)
+        if tuple(map(type, correction)) != (str, str, int, int, int, bool):
             raise TypeError("malformed revocation correction")
-        return one
+        return correction

@@ -30,19 +30,21 @@ def checked_signers(rows: Iterable[Sequence[object]]) -> tuple[Signer, ...]:
     signers = tuple(Signer(*row) for row in rows)  # type: ignore[arg-type]
     if len(signers) > SIGNERS_MAX:
         raise BadRequest(f"a JWKS has at most {SIGNERS_MAX} signing keys, not {len(signers)}")
-    for one in signers:
-        if list(map(type, one)) != [str, str, int] or len(one.kid.encode()) > KID_BYTES_MAX:
+    for signer in signers:
+        if list(map(type, signer)) != [str, str, int] or len(signer.kid.encode()) > KID_BYTES_MAX:
             raise BadRequest(f"a kid is text of at most {KID_BYTES_MAX} bytes")
-        if not 1 <= len(one.public) <= PUBLIC_BYTES_MAX:
+        if not 1 <= len(signer.public) <= PUBLIC_BYTES_MAX:
             raise BadRequest(f"a public key has at most {PUBLIC_BYTES_MAX} bytes of PEM, which is RSA with 4,096 bits")
     return signers
 
 
 def rotated(before: Sequence[Signer], listed: Sequence[Signer], *, now: float, overlap_s: int) -> tuple[Signer, ...]:
     """The signers once the provider lists ``listed``. The others of ``before`` stay for at most ``overlap_s``."""
-    publics, ends_at = {one.public for one in listed}, int(now) + overlap_s
+    publics, ends_at = {signer.public for signer in listed}, int(now) + overlap_s
     retired = [
-        one._replace(ends_at=min(one.ends_at or ends_at, ends_at)) for one in before if one.public not in publics
+        signer._replace(ends_at=min(signer.ends_at or ends_at, ends_at))
+        for signer in before
+        if signer.public not in publics
     ]
-    retired = sorted((one for one in retired if one.is_valid(now)), key=lambda one: -one.ends_at)
+    retired = sorted((signer for signer in retired if signer.is_valid(now)), key=lambda signer: -signer.ends_at)
     return (*sorted(listed), *retired)[:SIGNERS_MAX]

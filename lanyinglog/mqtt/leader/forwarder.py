@@ -68,7 +68,7 @@ class Forwarder:
         if messages:
             # A restore of ``main`` takes the numbers back, so it must change the producer.
             name = f"mqtt outbox {route.id} {[era.id for era in self._reader.lineage[-1:]]} {progress.since}"
-            producer, runs = hashlib.sha256(name.encode()).digest()[:16], [one.payload for one in messages]
+            producer, runs = hashlib.sha256(name.encode()).digest()[:16], [message.payload for message in messages]
             try:
                 stored = await self._client.store_numbered(
                     route.name, producer, progress.number + 1, runs, timeout=STORE_S_MAX

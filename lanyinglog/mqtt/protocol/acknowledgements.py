@@ -25,7 +25,7 @@ class Acknowledgements:
     __slots__ = ("_earlier_missing", "_era", "_log", "_was_beyond", "through", "waiting")
 
     def __init__(self, stored: Iterable[Acknowledged] = (), log: str = "", era: int = 0) -> None:
-        earlier = next((one for one in stored if (one.log, one.era) == (log, era)), Acknowledged())
+        earlier = next((record for record in stored if (record.log, record.era) == (log, era)), Acknowledged())
         self.waiting: dict[int, None] = {}
         """The seqs that this connection has sent and that are not acknowledged, ascending."""
         self.through = earlier.through

@@ -24,7 +24,10 @@ def is_bridge(connect: ConnectPacket) -> bool:
 
 def with_bridge_options(packet: SubscribePacket) -> SubscribePacket:
     """``packet`` as ``try_private`` means it: without echoes, and with the retain flag as it was published."""
-    requests = (one._replace(no_local=not is_shared(one.filter), retain_as_published=True) for one in packet.requests)
+    requests = (
+        request._replace(no_local=not is_shared(request.filter), retain_as_published=True)
+        for request in packet.requests
+    )
     return replace(packet, requests=tuple(requests))
 
 

@@ -268,7 +268,7 @@ class PacketDecoder:
             raise protocol_error(f"{kind.name} has no filter")
         if kind is PacketType.SUBSCRIBE:
             return SubscribePacket(packet_id, tuple(requests), properties)
-        return UnsubscribePacket(packet_id, tuple(one.filter for one in requests), properties)
+        return UnsubscribePacket(packet_id, tuple(request.filter for request in requests), properties)
 
 
 def encode_packet(packet: Packet, version: int) -> bytes:
@@ -290,7 +290,7 @@ def encode_packet(packet: Packet, version: int) -> bytes:
             is_present = packet.session_present and version != V31  # where that byte is reserved
             return _framed(PacketType.CONNACK, bytes((is_present, reason)) + properties)
         case SubscribePacket():
-            requests = b"".join(string(one.filter) + _options(one, version) for one in packet.requests)
+            requests = b"".join(string(request.filter) + _options(request, version) for request in packet.requests)
             return _framed(PacketType.SUBSCRIBE, packet.packet_id.to_bytes(2) + properties + requests)
         case UnsubscribePacket():
             filters = b"".join(map(string, packet.filters))
@@ -298,7 +298,11 @@ def encode_packet(packet: Packet, version: int) -> bytes:
         case SubackPacket():
             reasons = bytes(packet.reasons)
             if version != V5:
-                reasons = bytes(min(one, FAILURE) for one in reasons) if packet.type is PacketType.SUBACK else b""
+                reasons = (
+                    bytes(min(reason_code, FAILURE) for reason_code in reasons)
+                    if packet.type is PacketType.SUBACK
+                    else b""
+                )
             return _framed(packet.type, packet.packet_id.to_bytes(2) + properties + reasons)
         case DisconnectPacket():
             return _framed(PacketType.DISCONNECT, _reason_bytes(packet.reason, properties))

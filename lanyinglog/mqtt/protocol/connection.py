@@ -352,11 +352,11 @@ class MqttConnection:
                 self._replier.send_encoded(_PINGRESP)
             case SubscribePacket():
                 kind = PacketType.SUBSCRIBE
-                if any(one.no_local and is_shared(one.filter) for one in packet.requests):
+                if any(request.no_local and is_shared(request.filter) for request in packet.requests):
                     raise protocol_error("a shared subscription can't have No Local")
                 if self._connect.try_private:
                     packet = with_bridge_options(packet)
-                self._has_no_local |= any(one.no_local for one in packet.requests)
+                self._has_no_local |= any(request.no_local for request in packet.requests)
                 self.updates.add_filters(packet, size)
                 self._spend(size)
             case UnsubscribePacket():
@@ -539,7 +539,7 @@ class MqttConnection:
         self.state, self.epoch, self._number = MqttState.OPEN, session.epoch, session.number
         # A bridge may publish a retained message before it subscribes.
         is_bridged = self._replier.bridge_state is not None
-        self._has_no_local = is_bridged or any(one.no_local for one in session.subscriptions)
+        self._has_no_local = is_bridged or any(subscription.no_local for subscription in session.subscriptions)
         connect, rights = self._connect, self._grant.rights
         window = min(connect.properties.get(Property.RECEIVE_MAXIMUM, WINDOW_MAX), WINDOW_MAX)
         if connect.version != V5:

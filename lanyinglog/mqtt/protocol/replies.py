@@ -166,5 +166,5 @@ def _explanation(refusal: PacketError) -> Properties:
     """The Reason String property for ``refusal``: its message, shortened, with ``?`` for unprintable characters.
     Clients may treat control characters in a string as malformed (1.5.4).
     """
-    text = "".join(one if one.isprintable() else "?" for one in refusal.message[:REASON_CHARS_MAX])
+    text = "".join(character if character.isprintable() else "?" for character in refusal.message[:REASON_CHARS_MAX])
     return {Property.REASON_STRING: text}

@@ -145,8 +145,8 @@ class RetainedScans:
     def _to_read(self, scanned: int) -> list[RetainedScan]:
         if (first := self.current) is None or first.read_after is None or len(self._unstored) >= UNSTORED_MAX:
             return []
-        unsent = (one for one in self._unsent.values() if not one.is_sent)
-        due = takewhile(lambda one: one.is_unread and one.seq <= scanned, unsent)
+        unsent = (scan for scan in self._unsent.values() if not scan.is_sent)
+        due = takewhile(lambda scan: scan.is_unread and scan.seq <= scanned, unsent)
         return list(islice(due, self._together)) or [first]
 
     def next_read(self, scanned: int) -> RetainedRead | None:
@@ -183,7 +183,11 @@ class RetainedScans:
             begun.append((name, scan))
             if not scan.is_sent:
                 break
-        return [(name, one.seq, one.progress) for name, one in begun if name and one.progress != one.stored_progress]
+        return [
+            (name, moved.seq, moved.progress)
+            for name, moved in begun
+            if name and moved.progress != moved.stored_progress
+        ]
 
     def on_stored(self, changes: Sequence[tuple[str, int, str | None]]) -> None:
         for name, _, after in changes:

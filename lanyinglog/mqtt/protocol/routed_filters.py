@@ -35,7 +35,7 @@ class NewFilters:
         """Whether the logs of the new filters have answered. Otherwise it asks them, and calls ``then`` afterwards."""
         if self._is_asking:
             return False
-        touched = {route.id: route for one in requests for route in self._touched(one.filter)}
+        touched = {route.id: route for request in requests for route in self._touched(request.filter)}
         if touched.keys() <= self._ends.keys():
             return True
 
@@ -77,10 +77,10 @@ class NewFilters:
     def take_starts(self, granted: Iterable[NewSubscription]) -> dict[LogRoute, tuple[LogEnd, list[str]]]:
         """For each log in which some of the ``granted`` filters begin: its end, and those filters."""
         starts: dict[LogRoute, tuple[LogEnd, list[str]]] = {}
-        for one in granted:
-            for route in self._touched(one.filter):
+        for subscription in granted:
+            for route in self._touched(subscription.filter):
                 end = self._ends[route.id]
                 assert isinstance(end, LogEnd)
-                starts.setdefault(route, (end, []))[1].append(one.filter)
+                starts.setdefault(route, (end, []))[1].append(subscription.filter)
         self._ends = {}
         return starts

@@ -38,7 +38,7 @@ def allowed_filter(name: str, rights: Rights) -> AllowedFilter:
     """
     found = log_filter(name)
     rights.check_subscribe([found.pattern])
-    patterns = tuple(one for one in found.patterns if one == found.pattern or rights.may_see(one))
+    patterns = tuple(pattern for pattern in found.patterns if pattern == found.pattern or rights.may_see(pattern))
     if found.share is None:
         return AllowedFilter(patterns)
     patterns = tuple(filter(rights.without_rooms.may_see, patterns))
@@ -54,15 +54,17 @@ def _possible_filter(name: str, rights: Rights) -> AllowedFilter:
     room with every role.
     """
     if rights.rooms is not None and (found := log_filter(name)).share is None:
-        patterns = tuple(one for one in found.patterns if rights.may_see(one) or _is_of_room(one, rights))
+        patterns = tuple(
+            pattern for pattern in found.patterns if rights.may_see(pattern) or _is_of_room(pattern, rights)
+        )
         if found.pattern in patterns:
             return AllowedFilter(patterns)
     return allowed_filter(name, rights)
 
 
 def _is_of_room(pattern: str, rights: Rights) -> bool:
-    tokens = ((one, one.token_in(pattern)) for one in rights.room_rights if one.kind == "subscribe")
-    return any(covers(one.for_token(token), pattern) for one, token in tokens if token and token not in ("*", ">"))
+    tokens = ((right, right.token_in(pattern)) for right in rights.room_rights if right.kind == "subscribe")
+    return any(covers(right.for_token(token), pattern) for right, token in tokens if token and token not in ("*", ">"))
 
 
 class ActiveSubscription(NamedTuple):
@@ -119,14 +121,18 @@ class SubscriptionSet:
         self.changes += 1
         self._topic = ""
         removed = [old for name in names if (old := self._remove(name)) is not None]
-        added = [new for one in sorted(stored, key=lambda one: one.until or 0) if (new := self._add(one)) is not None]
+        added = [
+            new
+            for subscription in sorted(stored, key=lambda subscription: subscription.until or 0)
+            if (new := self._add(subscription)) is not None
+        ]
         while self._ended and (self._ended[0][1] or 0) <= position:
             self._unindex(self._ended.popleft())
         return ChangedSubscriptions(removed, added)
 
     def _remove(self, name: str) -> ActiveSubscription | None:
         if (group := self.names.pop(name, "")) in self.shared:
-            self.shared = {key: one for key, one in self.shared.items() if key != group}
+            self.shared = {key: subscription for key, subscription in self.shared.items() if key != group}
         return self._unindex((name, None)) if (name, None) in self._plain else None
 
     def _unindex(self, key: _Key) -> ActiveSubscription:
@@ -176,7 +182,7 @@ class SubscriptionSet:
         topic.
         """
         allowed = self._allowed_patterns(key)
-        return allowed == self._plain[key].patterns or any(covers(one, topic) for one in allowed)
+        return allowed == self._plain[key].patterns or any(covers(pattern, topic) for pattern in allowed)
 
     @property
     def work(self) -> int:
@@ -187,13 +193,13 @@ class SubscriptionSet:
     def allowed(self) -> Iterator[ActiveSubscription]:
         """The part of `plain` that the user's rooms allow now."""
         self._follow_rooms()
-        for key, one in self._plain.items():
+        for key, subscription in self._plain.items():
             if patterns := self._allowed_patterns(key):
-                yield ActiveSubscription(one.stored, patterns)
+                yield ActiveSubscription(subscription.stored, patterns)
 
     @property
     def forbidden(self) -> list[str]:
-        allowed = {one.stored.filter for one in (*self.allowed, *self.shared.values())}
+        allowed = {subscription.stored.filter for subscription in (*self.allowed, *self.shared.values())}
         return [name for name in self.names if name not in allowed]
 
     def has_backlog_of(self, subscription: StoredSubscription) -> bool:
@@ -205,11 +211,15 @@ class SubscriptionSet:
 
     def withholds(self, subscription: StoredSubscription, topic: str) -> bool:
         """Whether the user's rooms keep ``topic`` from ``subscription``, whose filter matches it."""
-        return self._rights.rooms is not None and all(one.filter != subscription.filter for one in self.of_topic(topic))
+        return self._rights.rooms is not None and all(
+            selecting.filter != subscription.filter for selecting in self.of_topic(topic)
+        )
 
     def filters_of(self, topic: str) -> list[str]:
         """The MQTT filters through which a message of ``topic`` may have come."""
-        return [one.filter for one in self.of_topic(topic)] or [one.stored.filter for one in self.shared.values()]
+        return [subscription.filter for subscription in self.of_topic(topic)] or [
+            subscription.stored.filter for subscription in self.shared.values()
+        ]
 
     def has_filter_for(self, topic: str) -> bool:
         """Whether the filter of any unshared subscription matches ``topic``, whatever the user's rooms become."""
@@ -223,6 +233,10 @@ class SubscriptionSet:
             keys: Iterable[_Key] = self._index.among((topic,))
             if has_rooms:
                 keys = [key for key in keys if self._allows(key, topic)]
-            found = [one.stored for one in map(self._plain.__getitem__, keys) if not is_hidden(topic, one.patterns[0])]
+            found = [
+                subscription.stored
+                for subscription in map(self._plain.__getitem__, keys)
+                if not is_hidden(topic, subscription.patterns[0])
+            ]
             self._topic, self._of_topic = topic, sorted(found, key=_AGE) if len(found) > 1 else found
         return self._of_topic

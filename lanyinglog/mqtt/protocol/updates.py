@@ -376,7 +376,7 @@ class UpdateQueue:
         outbound, filters = self._outbound, [name for packet in packets for name in packet.filters]
         outbound.pause()
         names, until = outbound.subscriptions.names, max(outbound.main.scanned, outbound.main.sent_seq)
-        reasons = [ReasonCode.SUCCESS if one in names else ReasonCode.NO_SUBSCRIPTION_EXISTED for one in filters]
+        reasons = [ReasonCode.SUCCESS if name in names else ReasonCode.NO_SUBSCRIPTION_EXISTED for name in filters]
         ended = [(name, until) for name in dict.fromkeys(filters) if name in names]
         return _PlannedUpdate(
             len(packets), SessionUpdate(self._epoch, position=outbound.main.position, unsubscribe=ended), None, reasons
@@ -408,7 +408,7 @@ class UpdateQueue:
             refusal = first.message.refused(refusal) if isinstance(first.message, InboundMessage) else refusal
             self._requests[0] = first._replace(message=refusal), self._requests[0][1]
         elif isinstance(first, SubscribePacket):
-            reasons = [one if isinstance(one, PacketError) else refusal for one in planned.reasons]
+            reasons = [reason if isinstance(reason, PacketError) else refusal for reason in planned.reasons]
             self._answer(planned._replace(reasons=reasons), None)
         else:  # neither PUBCOMP nor the UNSUBACK of 3.1.1 can report it
             self._give_up(refusal)
@@ -493,11 +493,14 @@ class UpdateQueue:
         if result is not None and (update.subscribe or update.unsubscribe):
             had = outbound.subscriptions.names
             owed = {
-                one.filter
-                for one in update.subscribe
-                if one.retain_handling == 0 or (one.retain_handling == 1 and one.filter not in had)
+                subscription.filter
+                for subscription in update.subscribe
+                if subscription.retain_handling == 0
+                or (subscription.retain_handling == 1 and subscription.filter not in had)
             }
-            names = {one.filter for one in update.subscribe} | {name for name, _ in update.unsubscribe}
+            names = {subscription.filter for subscription in update.subscribe} | {
+                name for name, _ in update.unsubscribe
+            }
             outbound.change_subscriptions(result, names, owed)
         reasons = iter(planned.reasons)
         for _ in range(planned.requests):
@@ -527,4 +530,4 @@ class UpdateQueue:
 
 
 def _names_in(packet: SubscribePacket | UnsubscribePacket) -> Sequence[str]:
-    return [one.filter for one in packet.requests] if isinstance(packet, SubscribePacket) else packet.filters
+    return [request.filter for request in packet.requests] if isinstance(packet, SubscribePacket) else packet.filters

@@ -139,8 +139,12 @@ class RecentRefusals:
         """The client that has the row for this refusal of the client ``path``, if there is one."""
         owner, _, _, user_name, _ = path
         is_shared = owner is None and bool(user_name)
-        paths = (one for one in self._clients if one[3] == user_name and one[0] is None) if is_shared else [path]
-        return next((one for one in paths if cause in self._clients.get(one, ())), None)
+        paths = (
+            (client for client in self._clients if client[3] == user_name and client[0] is None)
+            if is_shared
+            else [path]
+        )
+        return next((client for client in paths if cause in self._clients.get(client, ())), None)
 
     def note_takeover(self, client: RefusedClient) -> None:
         """Notes that ``client`` has lost its session to another connection."""

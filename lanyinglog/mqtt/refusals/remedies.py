@@ -79,12 +79,12 @@ def _granting(row: Mapping[str, Any], key: Key) -> str:
     except PacketError:
         return _OTHERWISE
     rights = Rights.of(Token(name, user, 0, 0), key)
-    missing = {kind: one for kind, one in needed.items() if not _allows(rights, kind, one)}
+    missing = {kind: asked for kind, asked in needed.items() if not _allows(rights, kind, asked)}
     if not missing:
         return f"{name} allows this by now. If it is refused again, give the client a token without narrower filters"
-    if "groups" not in needed and any(_is_in_a_room(rights, kind, one) for kind, one in missing.items()):
+    if "groups" not in needed and any(_is_in_a_room(rights, kind, asked) for kind, asked in missing.items()):
         return JOIN_THE_ROOM
-    has_placeholder = any(USER in one for kind in missing for one in getattr(key, kind))
+    has_placeholder = any(USER in held for kind in missing for held in getattr(key, kind))
     if user and has_placeholder and (own := topic_token(user)) != user and user in row["topic"].split("/"):
         # A right to the topic as it is spelt would let all users of the key at it.
         return (
@@ -94,13 +94,13 @@ def _granting(row: Mapping[str, Any], key: Key) -> str:
     if row["action"] != "subscribe" and (meant := _meant_topic(row["topic"], rights)):
         return f"change the topic in the client: it may publish to {meant}"
     # Braces would become placeholders, and the log's own topics need other rights.
-    is_plain = not any("{" in one or is_reserved(one) for one in missing.values())
-    has_text_for_room = not key.rooms and any(ROOM in one for kind in missing for one in getattr(key, kind))
+    is_plain = not any("{" in asked or is_reserved(asked) for asked in missing.values())
+    has_text_for_room = not key.rooms and any(ROOM in held for kind in missing for held in getattr(key, kind))
     is_full = any(len(getattr(key, kind)) >= FILTERS_MAX for kind in missing)
     options = [
         word
-        for kind, one in missing.items()
-        for right in (*getattr(key, kind), _for_any_user(one, user))
+        for kind, asked in missing.items()
+        for right in (*getattr(key, kind), _for_any_user(asked, user))
         for word in (_OPTIONS[kind], right)
     ]
     key_set = command("key set", name, options=options)
@@ -143,7 +143,7 @@ def _allows(rights: Rights, kind: str, asked: str) -> bool:
 
 
 def _is_in_a_room(rights: Rights, kind: str, asked: str) -> bool:
-    return any(covers(one, asked) for one in rights.in_any_room(kind))
+    return any(covers(right, asked) for right in rights.in_any_room(kind))
 
 
 def _for_any_user(right: str, user: str) -> str:

@@ -71,19 +71,19 @@ class PublishCollector:
             if len(publishes) == 1:
                 update = SessionUpdate(publishes[0].epoch, batch_of(publishes[0].messages))
             else:
-                batch = batch_of(message for one in publishes for message in one.messages)
-                update = JointPublish([one.epoch for one in publishes], batch)
+                batch = batch_of(message for publish in publishes for message in publish.messages)
+                update = JointPublish([publish.epoch for publish in publishes], batch)
             self._log.submit(update, partial(self._on_result, publishes))
         except LanyingError as error:
             self._on_result(publishes, error)
 
     def _on_result(self, publishes: Sequence[_Publish], result: SessionResult | LanyingError | None) -> None:
         is_retried = isinstance(result, LanyingError) and result.outcome is Outcome.DEFINITE and len(publishes) > 1
-        for one in publishes:
+        for publish in publishes:
             if is_retried:
-                self._submit((one,))
+                self._submit((publish,))
             else:
-                one.done(result or PLAIN_SUCCESS)
+                publish.done(result or PLAIN_SUCCESS)
         self._in_flight -= len(publishes)  # only here, so that what the callbacks have published is collected too
         if self._waiting:
             self._submit_waiting()

@@ -83,7 +83,7 @@ class SessionCursor(LogCursor):
         """``page`` without the runs that only `FilterSet.for_reads` matches, which then need not be decoded. Those for
         which this step has no time left stay, and are passed over when it is their turn."""
         has_filter_for = self._scan.has_filter_for
-        return page._replace(items=[one for one in page.items if is_spent() or has_filter_for(topic_in(one.run))])
+        return page._replace(items=[item for item in page.items if is_spent() or has_filter_for(topic_in(item.run))])
 
     async def _read(self, wanted: LogRead | RetainedRead) -> Page | RowPage:
         if isinstance(wanted, LogRead):
@@ -96,7 +96,9 @@ class SessionCursor(LogCursor):
     async def _read_retained(self, wanted: RetainedRead) -> RowPage:
         tables, after = self.reader.tables, wanted.after.encode()
         if all(prefix.endswith(b"\0") for prefix in wanted.keys.prefixes):  # a few whole keys need no thread
-            return await tables.get(RETAINED_TABLE, [key for one in wanted.keys.prefixes if (key := one[:-1]) > after])
+            return await tables.get(
+                RETAINED_TABLE, [key for prefix in wanted.keys.prefixes if (key := prefix[:-1]) > after]
+            )
         return await tables.scan(RETAINED_TABLE, wanted.keys, after=after, limit=PAGE_MESSAGES_MAX)
 
     def take_new(self, page: Page) -> None:

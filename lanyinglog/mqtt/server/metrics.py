@@ -38,7 +38,7 @@ def of_connections(mqtt: MqttListener) -> Iterator[Metric]:
     """Yields the metrics of this process's MQTT connections, which edges have too."""
     server = mqtt.server
     clients = () if server is None else server.clients
-    catching_up = sum(any(cursor.is_catching_up for cursor in one.cursors) for one in clients)
+    catching_up = sum(any(cursor.is_catching_up for cursor in client.cursors) for client in clients)
     connections = 0 if server is None else len(server.context.by_epoch)
     yield gauge("mqtt_connections", "MQTT clients connected to this node.", connections)
     yield gauge("mqtt_sessions_catching_up", "Clients that are not at the end of the log.", catching_up)

@@ -101,7 +101,7 @@ class RoutedCursors:
         self._deliveries: Mapping[str, LogDelivery] = {}
 
     def __iter__(self) -> Iterator[SessionCursor]:
-        return (one.cursor for one in self._readers.values() if one.cursor is not None)
+        return (reader.cursor for reader in self._readers.values() if reader.cursor is not None)
 
     def serve(self, deliveries: Mapping[str, LogDelivery]) -> None:
         """Reads exactly ``deliveries``, and has those go on that have waited for the connection."""

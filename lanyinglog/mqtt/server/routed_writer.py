@@ -77,9 +77,11 @@ class RoutedWriter:
 
     async def _write(self, name: str, queue: _LogQueue) -> None:
         while batch := queue.take():
-            wanted = [one for one in batch if not one.owner.has_failed]
+            wanted = [publish for publish in batch if not publish.owner.has_failed]
             if len(wanted) < len(batch):
-                _settle([one for one in batch if one.owner.has_failed], NotSent("an earlier message has failed"))
+                _settle(
+                    [publish for publish in batch if publish.owner.has_failed], NotSent("an earlier message has failed")
+                )
             error = await self._store(name, wanted) if wanted else None
             _settle(wanted, error)
             if error is not None and not isinstance(error, Busy | StorageFull | BadRequest):
@@ -89,7 +91,7 @@ class RoutedWriter:
         queue.emptied.set()
 
     async def _store(self, name: str, batch: Sequence[RoutedPublish]) -> LanyingError | None:
-        if any(one.follows_outbox for one in batch) and (route := self._main.routes.get(name)) is not None:
+        if any(publish.follows_outbox for publish in batch) and (route := self._main.routes.get(name)) is not None:
             with trio.move_on_after(STORE_S_MAX) as limit:
                 await self._sessions.wait_forwarded(route.id)
             if limit.cancelled_caught:
@@ -98,7 +100,7 @@ class RoutedWriter:
             return NotSent("this server has lost contact with the leader")
         try:
             client = await self._client.get()
-            await client.publish_batch([one.message[:4] for one in batch], timeout=STORE_S_MAX)
+            await client.publish_batch([publish.message[:4] for publish in batch], timeout=STORE_S_MAX)
         except LanyingError as error:
             return error
         except Exception as error:  # a bug here must not stop the node
@@ -109,12 +111,12 @@ class RoutedWriter:
 
 def _settle(batch: Sequence[RoutedPublish], error: LanyingError | None) -> None:
     by_owner: dict[RoutedOwner, list[RoutedPublish]] = {}
-    for one in batch:
-        by_owner.setdefault(one.owner, []).append(one)
+    for publish in batch:
+        by_owner.setdefault(publish.owner, []).append(publish)
     for owner, publishes in by_owner.items():
         try:
-            for one in publishes:
-                owner.settle(one, error)
+            for publish in publishes:
+                owner.settle(publish, error)
             owner.proceed()
         except Exception as bug:  # it must not stop the node, or keep other clients from their results
             log.error("mqtt_failed", why=repr(bug), exc_info=bug)

@@ -83,21 +83,23 @@ class _TrustWatch:
         tell a certificate's chain, so those of intermediate CAs reconnect if any CA is removed.
         """
         found, trusted = [], self._authorities
-        for number, (sock, one) in enumerate(list(self._open.items())):
+        for number, (sock, verified) in enumerate(list(self._open.items())):
             if number % CHECKED_AT_ONCE == 0:
                 await trio.lowlevel.checkpoint()
-            if one.ends_s > time.time() and (one.authorities <= trusted or is_issued_by(one.certificate, trusted)):
-                self.add(sock, one if one.authorities <= trusted else one._replace(authorities=trusted))
+            if verified.ends_s > time.time() and (
+                verified.authorities <= trusted or is_issued_by(verified.certificate, trusted)
+            ):
+                self.add(sock, verified if verified.authorities <= trusted else verified._replace(authorities=trusted))
             else:
                 found.append((sock, self._open.pop(sock)))
-        return [(sock, one) for sock, one in found if sock.fileno() >= 0]
+        return [(sock, verified) for sock, verified in found if sock.fileno() >= 0]
 
     async def _close(self, untrusted: list[tuple[trio.socket.SocketType, _Verified]]) -> None:
         if untrusted:
             _log.warning("tls_connections_closed", count=len(untrusted))
-        untrusted.sort(key=lambda each: (each[1].is_between_nodes, not each[1].is_inbound))
-        for number, (sock, one) in enumerate(untrusted):
-            if one.is_between_nodes:
+        untrusted.sort(key=lambda connection: (connection[1].is_between_nodes, not connection[1].is_inbound))
+        for number, (sock, verified) in enumerate(untrusted):
+            if verified.is_between_nodes:
                 await trio.sleep(random.uniform(CHECK_S, 1.5 * CHECK_S))
             elif number % CHECKED_AT_ONCE == 0:
                 await trio.lowlevel.checkpoint()
