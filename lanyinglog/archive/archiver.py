@@ -127,8 +127,9 @@ class Archiver:
 
         await self._context.retry("start", attempt, final=(ArchiveRefused, ConfigError, Forbidden, *final))
         log.info("archive_started", archive=self._context.store.address, cluster=self._cluster, era=self._eras[-1])
-        for name in (one for one in self._skip if not self._logs.routes.named(one)):
-            log.warning("archive_skips_unknown_log", log=name)
+        for name in self._skip:
+            if not self._logs.routes.named(name):
+                log.warning("archive_skips_unknown_log", log=name)
 
     async def _identify(self) -> tuple[str, list[str]]:
         """Asks the leader for the cluster's name and eras. Connecting also brings its newest routes."""
@@ -138,25 +139,27 @@ class Archiver:
         return welcome.cluster, [str(era) for era in welcome.lineage]
 
     def _follow_routes(self, nursery: trio.Nursery, *, once: bool = False) -> None:
-        self._context.logs = [log_folder(one.name, one.id) for one in self._logs.routes]
+        self._context.logs = [log_folder(route.name, route.id) for route in self._logs.routes]
         wanted: dict[str, tuple[str, str | None]] = {log_folder(MAIN, None): (MAIN, None)}
         for route in self._logs.routes:
             folder = log_folder(route.name, route.id)
-            if {route.name, route.base_name}.isdisjoint(self._skip):
+            if route.name not in self._skip and route.base_name not in self._skip:
                 wanted[folder] = route.name, route.id
             elif folder not in self._skipped:
                 nursery.start_soon(self._mark, route.name, folder, True)
                 self._skipped.add(folder)
         for folder in self._running.keys() - wanted.keys():
-            self._running.pop(folder)[1].cancel()
+            _, scope = self._running.pop(folder)
+            scope.cancel()
         for folder in wanted.keys() - self._running.keys():
             name, id = wanted[folder]
             if not once and name != MAIN:
                 nursery.start_soon(self._mark, name, folder, False)
             source = LogSource(self._logs.servers(name))
             archiver = LogArchiver(self._context, source, name=name, id=id, cluster=self._cluster, eras=self._eras)
-            self._running[folder] = archiver, trio.CancelScope()
-            nursery.start_soon(_run_in_scope, *self._running[folder], once)
+            scope = trio.CancelScope()
+            self._running[folder] = archiver, scope
+            nursery.start_soon(_run_in_scope, archiver, scope, once)
 
     async def _mark(self, name: str, folder: str, skipped: bool) -> None:
         store = self._context.store
@@ -173,27 +176,45 @@ class Archiver:
         """The last time at which the log ``main`` was seen to have a leader, or 0. This time stops when the cluster
         does, but not when the store is full.
         """
-        return next((one.led_at for one, _ in self._running.values() if one.name == MAIN), 0)
+        for archiver, _ in self._running.values():
+            if archiver.name == MAIN:
+                return archiver.led_at
+        return 0
 
     def _complete(self) -> dict[str, int]:
-        return {one.name: one.complete for one, _ in self._running.values()}
+        return {archiver.name: archiver.complete for archiver, _ in self._running.values()}
 
     async def _keep_pruning(self) -> None:
         while True:
-            if is_ready := self._led_at():
+            if self._led_at():
                 await self._context.retry("pruning", self._prune, pause_s_max=self._context.schedule.prune_s)
-            await trio.sleep(self._context.schedule.prune_s if is_ready else self._context.schedule.every_s)
+                await trio.sleep(self._context.schedule.prune_s)
+            else:
+                await trio.sleep(self._context.schedule.every_s)
 
     async def _prune(self) -> int:
-        now, keep_s = self._led_at(), self._context.schedule.keep_s
-        live = [one.folder if one.complete else folder for folder, (one, _) in self._running.items()]
-        live += {log_folder(one.name, one.id) for one in self._logs.routes} - self._running.keys() - self._skipped
-        cutoff = 0 if keep_s is None else now - int(keep_s * NS)
-        if count := await in_thread(
-            partial(prune, self._context.store, eras=self._eras, live=live, cutoff=cutoff, now=now)
-        ):
+        now = self._led_at()
+        keep_s = self._context.schedule.keep_s
+        cutoff = 0
+        if keep_s is not None:
+            cutoff = now - int(keep_s * NS)
+        live = self._live_folders()
+        count = await in_thread(partial(prune, self._context.store, eras=self._eras, live=live, cutoff=cutoff, now=now))
+        if count:
             log.info("archive_pruned", objects=count)
         return count
+
+    def _live_folders(self) -> list[str]:
+        """The folder of each archived log's present era, or the folder above it while that era is not archived yet."""
+        live = []
+        for above, (archiver, _) in self._running.items():
+            if archiver.complete:
+                live.append(archiver.folder)
+            else:
+                live.append(above)
+        routed = {log_folder(route.name, route.id) for route in self._logs.routes}
+        not_started = routed - self._running.keys() - self._skipped
+        return [*live, *not_started]
 
     async def _keep_reporting(self, client: Client) -> None:
         """Keeps writing the archiver's report to the cluster. It reports at once when a log has become restorable, and
@@ -206,13 +227,20 @@ class Archiver:
             state = {name: bool(complete) for name, complete in self._complete().items()}
             if state and (state != reported or trio.current_time() >= due_at):
                 await self._context.retry("report", partial(self._report, client))
-                reported, due_at = state, trio.current_time() + self._context.schedule.report_s
+                reported = state
+                due_at = trio.current_time() + self._context.schedule.report_s
 
     async def _report(self, client: Client, *, once: bool = False) -> None:
-        context, now, gap = self._context, time.time_ns(), self._context.gap
+        context = self._context
+        now = time.time_ns()
+        gap = context.gap
         if await self._identify() != (self._cluster, self._eras):
             return
-        problem = next((f"{step}: {why:.500}" for step, why in context.problems.items() if step != "report"), None)
+        problem = None
+        for step, why in context.problems.items():
+            if step != "report":
+                problem = f"{step}: {why:.500}"
+                break
         complete = self._complete()
         own = ArchiveReport(
             context.schedule,
@@ -223,10 +251,14 @@ class Archiver:
             tasks=dict(context.tasks),
             version=__version__,
         )
-        own = replace(own, gap=gap, gap_at=now) if gap else own
+        if gap:
+            own = replace(own, gap=gap, gap_at=now)
 
         def merged(row: Row | None) -> bytes:
-            return own.after(None if row is None else ArchiveReport.decode(row.value)).encode()
+            earlier = None
+            if row is not None:
+                earlier = ArchiveReport.decode(row.value)
+            return own.after(earlier).encode()
 
         await client.table(ARCHIVES_TABLE).update(context.store.address, merged)
         if context.gap is gap:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from copy import copy
 from functools import cached_property
-from itertools import dropwhile, tee
+from itertools import tee
 from typing import NamedTuple
 
 from lanyinglog.archive.layout import (
@@ -73,12 +73,20 @@ class _Listing(NamedTuple):
 def numbers_in(name: str) -> tuple[int, int] | None:
     """The two numbers in the name of an `EntryRange`, a `Confirmation` or a `BaseName`. None for any other name."""
     found = _NUMBERS.search(name)
-    return None if found is None else (int(found[1]), int(found[2]))
+    if found is None:
+        return None
+    return int(found[1]), int(found[2])
 
 
 def all_folders(store: ObjectStore) -> list[Folder]:
-    logs = sorted(one for one in store.folders("") if re.fullmatch(f"main/|{LOG_PATTERN}-[0-9a-f]+/", one))
-    return [Folder(store, one) for log in logs for one in store.folders(log) if re.search("/[0-9a-f]{8}/$", one)]
+    folders = []
+    for log_path in sorted(store.folders("")):
+        if not re.fullmatch(f"main/|{LOG_PATTERN}-[0-9a-f]+/", log_path):
+            continue
+        for era_path in store.folders(log_path):
+            if re.search("/[0-9a-f]{8}/$", era_path):
+                folders.append(Folder(store, era_path))
+    return folders
 
 
 def is_skipped(store: ObjectStore, log_folder: str) -> bool:
@@ -108,7 +116,9 @@ class Folder:
         self._listing: _Listing | None = None
 
     def _objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
-        for stored in self.store.objects(self.path + folder, after and self.path + after):
+        if after:
+            after = self.path + after
+        for stored in self.store.objects(self.path + folder, after):
             self.listed_bytes += stored.size
             yield stored
 
@@ -122,14 +132,19 @@ class Folder:
     @cached_property
     def base_names(self) -> list[BaseName]:
         """The names of all bases, the oldest first, including those that are unfinished or damaged."""
-        return sorted(map(BaseName._make, filter(None, map(numbers_in, self.store.folders(f"{self.path}base/")))))
+        names = []
+        for path in self.store.folders(f"{self.path}base/"):
+            if numbers := numbers_in(path):
+                names.append(BaseName(*numbers))
+        return sorted(names)
 
     def manifest(self, name: BaseName) -> Base | None:
         if name not in self._manifests:
             self._manifests[name] = None
             try:
                 with suppress(ObjectMissing):  # the base is unfinished
-                    self._manifests[name] = Base.decode(read_object(self.store, self.path + name.name + MANIFEST)[0])
+                    content, _ = read_object(self.store, self.path + name.name + MANIFEST)
+                    self._manifests[name] = Base.decode(content)
             except NotRestorable as error:
                 self.leave_out(name, error)
         return self._manifests[name]
@@ -137,7 +152,10 @@ class Folder:
     @property
     def newest(self) -> Base | None:
         """The last manifest that can be read. It names the cluster, even if the base itself is damaged."""
-        return next(filter(None, map(self.manifest, reversed(self.base_names))), None)
+        for name in reversed(self.base_names):
+            if base := self.manifest(name):
+                return base
+        return None
 
     def complete_base(self, name: BaseName) -> Base | None:
         """The base, if all its parts exist."""
@@ -147,26 +165,38 @@ class Folder:
             wanted = {self.path + base.part_name(number) for number in range(len(base.parts))}
             if missing := wanted - self._parts[name].keys():
                 self.leave_out(name, NotRestorable(f"the object {min(missing)} is missing"))
-        return None if name in self._left_out else base
+        if name in self._left_out:
+            return None
+        return base
 
     def newest_bases(self) -> Iterator[Base]:
         """Yields the complete bases, the newest first."""
-        return filter(None, map(self.complete_base, reversed(self.base_names)))
+        for name in reversed(self.base_names):
+            if base := self.complete_base(name):
+                yield base
 
     def _is_cold(self, base: Base) -> bool:
         """Whether ``base`` can't be read, as in cold storage. If so, it is left out from now on. This reads the largest
         part, because a rule that moves old objects to cold storage may spare small ones.
         """
         sizes = self._parts[base.key]
+        largest = max(sizes, key=lambda part: sizes[part])
         try:
-            read_object(self.store, max(sizes, key=sizes.__getitem__))
+            read_object(self.store, largest)
         except NotRestorable as error:
             self.leave_out(base.key, error)
         return base.key in self._left_out
 
     @cached_property
     def _warm_bases(self) -> list[Base]:
-        return list(dropwhile(self._is_cold, filter(None, map(self.complete_base, self.base_names))))
+        warm: list[Base] = []
+        for name in self.base_names:
+            base = self.complete_base(name)
+            if base is None:
+                continue
+            if warm or not self._is_cold(base):  # after the first warm base, none is tested
+                warm.append(base)
+        return warm
 
     @property
     def bases(self) -> list[Base]:
@@ -175,8 +205,14 @@ class Folder:
 
     # ---------------------------------------------------------------------------------------------------------- entries
     def confirmations_after(self, earlier: Confirmation) -> Iterator[Confirmation]:
-        names = (stored.name for stored in self._objects("confirmed/", earlier.name))
-        return map(Confirmation._make, filter(None, map(numbers_in, names)))
+        for stored in self._objects("confirmed/", earlier.name):
+            if numbers := numbers_in(stored.name):
+                yield Confirmation(*numbers)
+
+    def _stored_ranges(self, since: int) -> Iterator[StoredRange]:
+        for stored in self._objects("entries/", EntryRange(since, 0).name):
+            if numbers := numbers_in(stored.name):
+                yield StoredRange(*numbers, stored.size)
 
     def _listed(self, since: int | None = None) -> _Listing:
         """Returns a listing that reaches back to the index ``since`` at least, and makes a new one if the cached one
@@ -186,21 +222,26 @@ class Folder:
             since = since or 0
             # First, or one from a running archiver would seem to lack its entries.
             confirmations = list(self.confirmations_after(Confirmation(since, 0)))
-            stored = self._objects("entries/", EntryRange(since, 0).name)
-            ranges = (StoredRange(*numbers, size) for name, size, _ in stored if (numbers := numbers_in(name)))
-            self._listing = _Listing(since, confirmations, tee(ranges, 1)[0])
+            (ranges,) = tee(self._stored_ranges(since), 1)
+            self._listing = _Listing(since, confirmations, ranges)
         return self._listing
 
     def last_uploaded(self) -> int:
         """The highest index that entries or confirmations name, also damaged ones."""
         _, confirmations, ranges = self._listed()
         last = max((entries.last for entries in copy(ranges)), default=0)
-        return max([last, *(confirmation.commit for confirmation in confirmations[-1:])])
+        if confirmations:
+            last = max(last, confirmations[-1].commit)
+        return last
 
     def last_known(self) -> int:
         """The highest index that entries, confirmations or the newest finished base name, also damaged ones."""
-        finished = (name for name in reversed(self.base_names) if self.manifest(name) or name in self._left_out)
-        return max(self.last_uploaded(), next(finished, BaseName(0, 0)).commit)
+        newest_first = reversed(self.base_names)
+        last = self.last_uploaded()
+        for name in newest_first:
+            if self.manifest(name) or name in self._left_out:
+                return max(last, name.commit)
+        return last
 
     def ranges_after(self, index: int, until: int = 0) -> Iterator[StoredRange]:
         """The objects that continue the log after ``index``, up to its end or first gap.
@@ -214,7 +255,8 @@ class Folder:
             for entries in copy(self._listed(since).ranges):
                 if entries.first > index + 1:
                     break
-                is_met = is_met or entries.last >= index
+                if entries.last >= index:
+                    is_met = True
                 if entries.last > index and entries not in self._left_out:
                     index = entries.last
                     yield entries
@@ -246,7 +288,8 @@ class Folder:
 
     def confirmed_until(self, index: int) -> int:
         """The time up to which the entries through ``index`` are known to be all, or 0."""
-        return max((one.time for one in self._listed().confirmations if one.commit <= index), default=0)
+        confirmations = self._listed().confirmations
+        return max((confirmation.time for confirmation in confirmations if confirmation.commit <= index), default=0)
 
     # --------------------------------------------------------------------------------------------------------- coverage
     def coverage(self) -> list[Coverage]:
@@ -254,20 +297,30 @@ class Folder:
         self._listed(0)
         found: list[Coverage] = []
         for base in self.bases:
-            if not (found and base.commit <= found[-1].last):
-                found += filter(None, [self._period(base)])
+            if found and base.commit <= found[-1].last:
+                continue  # it is within the last period
+            if period := self._period(base):
+                found.append(period)
         return found
 
     def end(self) -> int:
         """The last time that can be restored, or 0."""
-        return next((period.end for period in map(self._period, self.newest_bases()) if period), 0)
+        for base in self.newest_bases():
+            if period := self._period(base):
+                return period.end
+        return 0
 
     def _period(self, base: Base) -> Coverage | None:
         last, timestamp, uploaded = self._end_after(base)
         if last < base.through:
             return None
-        ahead = timestamp - uploaded if timestamp > uploaded + AHEAD_NS else 0
-        end = max(self.confirmed_until(last), uploaded if ahead else timestamp)
+        if timestamp > uploaded + AHEAD_NS:
+            ahead = timestamp - uploaded
+            last_time = uploaded
+        else:
+            ahead = 0
+            last_time = timestamp
+        end = max(self.confirmed_until(last), last_time)
         return Coverage(base.timestamp, end, base.last_seq, last, ahead)
 
     def _end_after(self, base: Base) -> tuple[int, int, int]:
@@ -278,7 +331,9 @@ class Folder:
                 times = [parse_entry(entry.command).timestamp for entry in unpack_entries(packed, final.first)]
             except (NotRestorable, ValueError) as error:
                 self.leave_out(final, error)
-            else:
-                timestamp = next(filter(None, reversed(times)), 0)  # a no-op has none
-                return (final.last, timestamp, uploaded) if timestamp else (final.last, base.timestamp, base.made)
+                continue
+            for timestamp in reversed(times):
+                if timestamp:  # a no-op has none
+                    return final.last, timestamp, uploaded
+            return final.last, base.timestamp, base.made
         return base.commit, base.timestamp, base.made

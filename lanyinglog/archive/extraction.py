@@ -48,74 +48,110 @@ class Extraction:
         skip: Collection[str],
         progress: Progress,
     ) -> None:
-        self._store, self._directory, self._progress = store, directory, progress
-        self._time, self._seqs, self._named_era, self._skip = time, seqs, era, skip
+        self._store = store
+        self._directory = directory
+        self._progress = progress
+        self._time = time
+        self._seqs = seqs
+        self._named_era = era
+        self._skip = skip
         self._is_time_exact = True
         self._removed_later: set[str] = set()
         self.warnings: list[str] = []
         self._all = archived_folders(store)
         self._main = choose_main(self._all, era=era, time=time, by_seq=bool(seqs))
-        others = (one for one in self._all if one.log != MAIN and cluster_eras(one)[-1] == self._main.era)
-        self._folders = [self._main, *others]
+        self._folders = [self._main]  # those of the chosen history
+        for folder in self._all:
+            if folder.log != MAIN and cluster_eras(folder)[-1] == self._main.era:
+                self._folders.append(folder)
 
     def run(self) -> list[Rebuilt]:
         """Writes each log into a subdirectory of its name, and returns them, ``main`` first."""
         at_seqs = {name: self._rebuild_at_seq(name, seq) for name, seq in self._seqs.items()}
-        logs = [at_seqs.pop(MAIN, None) or self._rebuild_at_time(self._main)]
-        for route in logs[0].routes:
+        if MAIN in at_seqs:
+            main = at_seqs.pop(MAIN)
+        else:
+            main = self._rebuild_at_time(self._main)
+        logs = [main]
+        for route in main.routes:
             if route.name not in at_seqs:
-                logs += filter(None, [self._rebuild_routed(route)])
+                log = self._rebuild_routed(route)
+                if log is not None:
+                    logs.append(log)
             elif at_seqs[route.name].folder.path.startswith(log_folder(route.name, route.id)):
                 logs.append(at_seqs.pop(route.name))
-        for name in at_seqs:
+        if at_seqs:
+            name = next(iter(at_seqs))
             raise ConfigError(f"--until {name}:{self._seqs[name]}: that log does not exist where main is cut")
         self._warn_of_other_histories()
         if self._time is None:
             self._warn_of_different_ends(logs)
-        self.warnings += [f"{why}; it was not needed" for log in logs for why in log.folder.damage]
+        for log in logs:
+            self.warnings += [f"{why}; it was not needed" for why in log.folder.damage]
         self.warnings.append(RIGHTS_GO_BACK)
         return logs
 
     def _rebuild_at_seq(self, name: str, seq: int) -> Rebuilt:
-        if not (named := [folder for folder in self._folders if folder.log == name]):
+        named = [folder for folder in self._folders if folder.log == name]
+        if not named:
             raise ConfigError(f"--until {name}:{seq}: the archive has no log {name}")
-        log = self._rebuild(only([one for one in named if one.era == self._named_era] or named), Cut(seq=seq))
+        of_named_era = [folder for folder in named if folder.era == self._named_era]
+        log = self._rebuild(only(of_named_era or named), Cut(seq=seq))
         if self._time is None:
-            self._time, self._is_time_exact = log.time, not log.is_ahead
+            self._time = log.time
+            self._is_time_exact = not log.is_ahead
         return log
 
     def _rebuild_at_time(self, folder: Folder) -> Rebuilt:
         if self._is_time_exact or self._time is None:
             return self._rebuild(folder, Cut(self._time))
         self.warnings.append(f"that seq's timestamp is ahead, so the log {folder.log} is cut at the time of its upload")
-        return self._rebuild(folder, Cut(min(self._time, folder.end() or self._time)))
+        time = self._time
+        if end := folder.end():
+            time = min(time, end)
+        return self._rebuild(folder, Cut(time))
 
     def _rebuild_routed(self, route: LogRoute) -> Rebuilt | None:
         """Rebuilds the log of ``route`` at the time of the cut. Returns None, and adds a warning, if the log is left
         out.
         """
-        above, is_removed = log_folder(route.name, route.id), route.base_name in self._removed_later
-        unidentified = (one for one in self._all if one.newest is None)
-        folder = next((one for one in (*self._folders, *unidentified) if one.path.startswith(above)), None)
-        if not {route.name, route.base_name}.isdisjoint(self._skip) or self._was_skipped(above, folder):
+        above = log_folder(route.name, route.id)
+        folder = self._folder_below(above)
+        if route.name in self._skip or route.base_name in self._skip or self._was_skipped(above, folder):
             return self._leave_out(route, "is skipped")
-        if is_removed and not (folder and folder.base_names):
+        is_removed = route.base_name in self._removed_later
+        if is_removed and (folder is None or not folder.base_names):
             return self._leave_out(route, "was removed before it was archived")
         if folder is None:
             error = NotRestorable(f"the cluster had the log {route.name}, but the archive has nothing of it")
             error.advice = f"give a time before its creation, or leave it out with --skip {route.name}"
             raise error
-        if is_removed and 0 < (end := folder.end()) < (self._time or 0):  # no archiver can confirm a removed log
-            self.warnings.append(
-                f"the log {route.name} was removed, and anything after {utc_time(end)} is lost with it"
-            )
-            return self._rebuild(folder, Cut())
+        if is_removed:  # no archiver can confirm a removed log
+            end = folder.end()
+            if self._time is not None and 0 < end < self._time:
+                self.warnings.append(
+                    f"the log {route.name} was removed, and anything after {utc_time(end)} is lost with it"
+                )
+                return self._rebuild(folder, Cut())
         return self._rebuild_at_time(folder)
+
+    def _folder_below(self, above: str) -> Folder | None:
+        """The chosen history's folder in the log's folder ``above``, or else one there whose history is unknown."""
+        for folder in self._folders:
+            if folder.path.startswith(above):
+                return folder
+        for folder in self._all:
+            if folder.newest is None and folder.path.startswith(above):
+                return folder
+        return None
 
     def _was_skipped(self, above: str, folder: Folder | None) -> bool:
         if not is_skipped(self._store, above):
             return False
-        return not any(one.start <= (self._time or 0) <= one.end for one in (folder.coverage() if folder else ()))
+        if folder is None:
+            return True
+        time = self._time or 0
+        return not any(period.start <= time <= period.end for period in folder.coverage())
 
     def _leave_out(self, route: LogRoute, why: str) -> Rebuilt | None:
         self.warnings.append(f"the log {route.name} {why}: restore with --empty {route.name}")
@@ -136,8 +172,12 @@ class Extraction:
         listed_anew = Folder(self._store, folder.path).base_names
         for name in set(folder.base_names) - set(listed_anew):
             folder.leave_out(name, NotRestorable(f"{folder.path}{name.name} has just been pruned"))
-        wanted = (one for one in self._folders if {one.log, one.log.partition(".")[0]}.isdisjoint(self._skip))
-        times = map(utc_time, nearest_times(cut.time, folder, self._main, wanted))
+        wanted = []
+        for candidate in self._folders:
+            base_name, _, _ = candidate.log.partition(".")
+            if candidate.log not in self._skip and base_name not in self._skip:
+                wanted.append(candidate)
+        times = [utc_time(time) for time in nearest_times(cut.time, folder, self._main, wanted)]
         failure = NotRestorable("; ".join([error.message, *folder.damage[:3]]))
         failure.advice = f"the nearest times that work: {' and '.join(times) or 'none'}"
         if folder.log != MAIN:
@@ -146,7 +186,8 @@ class Extraction:
 
     # --------------------------------------------------------------------------------------------------------- warnings
     def _warn_of_other_histories(self) -> None:
-        for other in (one for one in self._all if one.log == MAIN and one is not self._main):
+        other_mains = [folder for folder in self._all if folder.log == MAIN and folder is not self._main]
+        for other in other_mains:
             if self._main.era in cluster_eras(other):
                 self.warnings.append(f"era {other.era} came later, and any revocations and erasures in it are undone")
             elif self._named_era is None and not is_related(other, self._main):
@@ -159,7 +200,8 @@ class Extraction:
         that would drop up to a minute of them, even if that log was only idle.
         """
         first = min(logs, key=lambda log: log.time)
-        if longer := [log.folder.log for log in logs if min(log.last_timestamp, log.time) > first.time]:
+        longer = [log.folder.log for log in logs if min(log.last_timestamp, log.time) > first.time]
+        if longer:
             self.warnings.append(
                 f"the log {first.folder.log} is complete only until {utc_time(first.time)}, and may lack what belongs"
                 f" to later messages of {', '.join(longer)}. For logs that agree, give --until {utc_time(first.time)}"

@@ -13,7 +13,11 @@ from lanyinglog.format.routes import MAIN
 
 def archived_folders(store: ObjectStore) -> list[Folder]:
     """All folders of the archive that have objects. Raises `NotRestorable` if there is none."""
-    if folders := [one for one in all_folders(store) if next(store.objects(one.path), None)]:  # some keep empty ones
+    folders = []
+    for folder in all_folders(store):
+        if next(store.objects(folder.path), None) is not None:  # some stores keep empty folders
+            folders.append(folder)
+    if folders:
         return folders
     error = NotRestorable(f"there is no archive in {store.address}")
     error.advice = "check the address; archive run creates an archive"
@@ -22,7 +26,9 @@ def archived_folders(store: ObjectStore) -> list[Folder]:
 
 def cluster_eras(folder: Folder) -> list[str]:
     """The eras that ``main`` had while ``folder`` was written, the oldest first, as far as they are known."""
-    return [folder.era] if folder.newest is None else folder.newest.eras
+    if folder.newest is None:
+        return [folder.era]
+    return folder.newest.eras
 
 
 def is_related(folder: Folder, other: Folder) -> bool:
@@ -37,7 +43,8 @@ def choose_main(folders: Sequence[Folder], *, era: str | None, time: int | None,
     mains = [folder for folder in folders if folder.log == MAIN]
     if era is not None:
         named = {cluster_eras(folder)[-1] for folder in folders if folder.era == era}
-        if not (fitting := [main for main in mains if main.era in named]):
+        fitting = [main for main in mains if main.era in named]
+        if not fitting:
             raise ConfigError(f"--era {era}: the archive has only {', '.join(main.era for main in mains)}")
         return fitting[0]
     if not mains:
@@ -50,10 +57,15 @@ def choose_main(folders: Sequence[Folder], *, era: str | None, time: int | None,
 
 
 def _nearest(mains: list[Folder], time: int) -> list[Folder]:
-    periods = [(main, period) for main in mains for period in main.coverage()]
-    distances = [(main, max(0, period.start - time, time - period.end)) for main, period in periods]
-    least = min((distance for _, distance in distances), default=0)
-    return [main for main in mains if (main, least) in distances] or mains
+    distances: dict[Folder, int] = {}
+    for main in mains:
+        periods = main.coverage()
+        if periods:
+            distances[main] = min(max(0, period.start - time, time - period.end) for period in periods)
+    if not distances:
+        return mains
+    least = min(distances.values())
+    return [main for main, distance in distances.items() if distance == least]
 
 
 def _newest(mains: list[Folder]) -> list[Folder]:
@@ -69,8 +81,13 @@ def _newest(mains: list[Folder]) -> list[Folder]:
 
 def only(folders: Sequence[Folder]) -> Folder:
     if len(folders) > 1:
-        names = (f"--era {one.era}" + (f" (cluster {one.newest.cluster})" if one.newest else "") for one in folders)
-        error = ConfigError(f"several eras of the log {folders[0].log} fit: give {' or '.join(names)}")
+        options = []
+        for folder in folders:
+            option = f"--era {folder.era}"
+            if folder.newest is not None:
+                option += f" (cluster {folder.newest.cluster})"
+            options.append(option)
+        error = ConfigError(f"several eras of the log {folders[0].log} fit: give {' or '.join(options)}")
         error.advice = "archive info shows the times of each"
         raise error
     return folders[0]

@@ -15,7 +15,9 @@ OBJECTS_MAX, BYTES_MAX = 2_000, 64 << 20
 
 def removed_logs(folder: Folder, index: int) -> set[str]:
     """The names of the logs that were removed after entry ``index``."""
-    removed, uploads, size = set[str](), set[int](), 0
+    removed: set[str] = set()
+    uploads: set[int] = set()
+    size = 0
     for entry, uploaded in folder.entries_after(index):
         if len(uploads) >= OBJECTS_MAX or size >= BYTES_MAX:
             break
@@ -23,6 +25,9 @@ def removed_logs(folder: Folder, index: int) -> set[str]:
         size += len(entry.command)
         with suppress(ProtocolError, TypeError, ValueError):  # the state machine refuses such a command too
             for kind, body, _ in parse_entry(entry.command).commands:
-                if kind == KIND_LOGS and (values := codec.unpack(body))[:1] == ["remove"]:
+                if kind != KIND_LOGS:
+                    continue
+                values = codec.unpack(body)
+                if values[:1] == ["remove"]:
                     removed.add(values[1])
     return removed

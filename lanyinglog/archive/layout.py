@@ -121,12 +121,14 @@ class Base:
     @classmethod
     def decode(cls, content: bytes) -> Base:
         values = json.loads(content)
-        return cls(**{one.name: values[one.name] for one in fields(cls)})
+        return cls(**{field.name: values[field.name] for field in fields(cls)})
 
 
 def log_folder(log: str, id: str | None) -> str:
     """The folder that has all eras of a log. ``main`` has no id."""
-    return f"{log}/" if id is None else f"{log}-{id}/"
+    if id is None:
+        return f"{log}/"
+    return f"{log}-{id}/"
 
 
 def write_object(store: ObjectStore, name: str, content: bytes = b"") -> None:

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import islice
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import structlog
 import trio
@@ -28,6 +28,7 @@ from lanyinglog.archive.layout import (
     NS,
     OBJECT_BYTES,
     Base,
+    BaseName,
     Confirmation,
     EntryRange,
     log_folder,
@@ -63,6 +64,13 @@ class _StoreHangs(ArchiveUnavailable):
     """A call to the store has timed out, and still holds its thread."""
 
 
+class _BaseReach(NamedTuple):
+    """A stored base, and the last index that the entries after it reach without a gap."""
+
+    base: Base
+    last: int
+
+
 async def in_thread(call: Callable[..., T], *arguments: object) -> T:
     """Runs ``call`` in a thread that is abandoned on cancellation, so that a store that hangs does not keep the process
     from stopping.
@@ -95,8 +103,11 @@ class ArchiveContext:
 
         With endless patience this waits for ever, because each further attempt would leave a thread and an object.
         """
-        limits_itself = isinstance(self.store, BucketStore)  # and a limit here would cut off a slow upload
-        with trio.move_on_after(limit_s := math.inf if limits_itself else max(self.patience_s, CALL_S_MIN)):
+        if isinstance(self.store, BucketStore):  # it limits itself, and a limit here would cut off a slow upload
+            limit_s = math.inf
+        else:
+            limit_s = max(self.patience_s, CALL_S_MIN)
+        with trio.move_on_after(limit_s):
             return await in_thread(function, *arguments)
         raise _StoreHangs(f"{self.store.address} has not answered for {limit_s:g} s")
 
@@ -121,7 +132,8 @@ class ArchiveContext:
                     return result
                 except LanyingError as error:
                     self.tasks[step] = self.tasks[step].failed(time.time_ns(), error.message)
-                    now, self.problems[step] = trio.current_time(), error.message
+                    self.problems[step] = error.message
+                    now = trio.current_time()
                     give_up_at = min(give_up_at, now + self.patience_s)
                     if now >= give_up_at or isinstance(error, final):
                         raise
@@ -168,11 +180,15 @@ class LogArchiver:
         try:
             async with trio.open_nursery() as nursery:
                 while True:
-                    began, self._round_wanted = trio.current_time(), trio.Event()
+                    began = trio.current_time()
+                    self._round_wanted = trio.Event()
                     is_complete = await self._context.retry(f"entries of {self.name}", lambda: self._round(nursery))
                     if is_complete and not self._is_taking_base and trio.current_time() >= self._check_at:
                         self._check_at = math.inf
-                        await self._check_store() if once else nursery.start_soon(self._check_store)
+                        if once:
+                            await self._check_store()
+                        else:
+                            nursery.start_soon(self._check_store)
                     if once and is_complete and not (self._is_taking_base or self._has_gap):
                         return await self._context.retry(f"entries of {self.name}", self._store_confirmation)
                     with trio.move_on_at(began + self._context.schedule.every_s):
@@ -194,10 +210,13 @@ class LogArchiver:
                 with suppress(Unavailable):
                     await self._upload_through(0)
             raise error
-        if (welcome.cluster, head.log_id, head.era) != (self._cluster, self._id, self._era or head.era):
+        is_same_log = welcome.cluster == self._cluster and head.log_id == self._id
+        is_same_era = not self._era or head.era == self._era
+        if not (is_same_log and is_same_era):
             raise Unavailable(f"the log {self.name} was restored, or created again")
-        # A clock that is ahead must not confirm the future.
-        self._era, self._first, self.led_at = head.era, head.first, min(head.clock, asked_at)
+        self._era = head.era
+        self._first = head.first
+        self.led_at = min(head.clock, asked_at)  # a clock that is ahead must not confirm the future
         if not self._position:
             await self._resume()
         if not self._position or self._has_gap or head.first > self._position + 1:
@@ -226,20 +245,26 @@ class LogArchiver:
 
         def last_confirmed() -> tuple[int, Base | None]:
             folder = Folder(self._context.store, self.folder)
-            for name in folder.base_names[:-3:-1]:
-                if confirmed := max(folder.confirmations_after(Confirmation(name.commit, name.made - 1)), default=None):
-                    return confirmed.commit, next(filter(None, map(folder.manifest, folder.base_names[:-3:-1])), None)
+            newest_two = list(reversed(folder.base_names[-2:]))
+            for name in newest_two:
+                since_base = folder.confirmations_after(Confirmation(name.commit, name.made - 1))
+                confirmed = max(since_base, default=None)
+                if confirmed is not None:
+                    return confirmed.commit, _first_manifest(folder, newest_two)
             return 0, None
 
         self._position, self._base = await self._context.call(last_confirmed)
-        self._unbroken_since = min(self._position, self._base.commit) if self._base else self._position
+        self._unbroken_since = self._position
+        if self._base is not None:
+            self._unbroken_since = min(self._position, self._base.commit)
 
-    def _reaches(self) -> list[tuple[Base, int]]:
+    def _reaches(self) -> list[_BaseReach]:
         """The two newest bases, the older first, and where the entries after each end. The entries up to the newest
         may still have been under way.
         """
         folder = Folder(self._context.store, self.folder)
-        return [(base, folder.reach(base.commit)) for base in reversed(list(islice(folder.newest_bases(), 2)))]
+        newest_two = list(islice(folder.newest_bases(), 2))
+        return [_BaseReach(base, folder.reach(base.commit)) for base in reversed(newest_two)]
 
     async def _check_store(self) -> None:
         """Lists the store, and starts a round if objects are missing. So it notices objects that were deleted."""
@@ -248,9 +273,14 @@ class LogArchiver:
             async with self._context.listings:
                 position, base = self._position, self._base
                 found = await self._context.call(self._reaches)
-            if not found or (base is not None and found[-1][0].key < base.key) or found[-1][1] < position:
+            if not found:
                 return True
-            return self._first <= found[0][1] + 1 <= position  # an older gap matters only while it can be filled
+            older, newest = found[0], found[-1]
+            if base is not None and newest.base.key < base.key:
+                return True
+            if newest.last < position:
+                return True
+            return self._first <= older.last + 1 <= position  # an older gap matters only while it can be filled
 
         self._has_gap = await self._context.retry(f"check of {self.name}", lacks_objects, pause_s_max=BASE_RETRY_S_MAX)
         self._check_at = trio.current_time() + RELIST_S
@@ -264,17 +294,22 @@ class LogArchiver:
         await self._store_confirmation()
         async with self._context.listings:
             found = await self._context.call(self._reaches)
-        self._has_gap, self._check_at = False, trio.current_time() + RELIST_S
-        if usable := [reach for _, reach in found if reach + 1 >= head.first]:
-            self._base, self._position = found[-1][0], min(usable)
+        self._has_gap = False
+        self._check_at = trio.current_time() + RELIST_S
+        usable = [reach.last for reach in found if reach.last + 1 >= head.first]
+        if usable:
+            self._base = found[-1].base
+            self._position = min(usable)
             self._unbroken_since = min(self._position, self._base.commit)
             return
         if found:
-            log.warning("archive_gap", log=self.name, first=found[-1][1] + 1, last=head.commit)
+            log.warning("archive_gap", log=self.name, first=found[-1].last + 1, last=head.commit)
             self._context.gap = f"retention has passed the archiver of the log {self.name}"
         if not self._position or head.first > self._position + 1:
             self._position = head.commit
-        self._base, self._unbroken_since, self._confirm_at = None, self._position, -math.inf
+        self._base = None
+        self._unbroken_since = self._position
+        self._confirm_at = -math.inf
 
     async def _upload_through(self, commit: int) -> None:
         """Uploads the entries from the position through the index ``commit``. With 0, it uploads what one node has."""
@@ -287,7 +322,9 @@ class LogArchiver:
                     return
                 await self._write(EntryRange(after + 1, end.through).name, packed)
                 del packed  # before the next log's turn
-            self._position, commit = end.through, commit or end.commit
+            self._position = end.through
+            if not commit:
+                commit = end.commit
             if self._position >= commit:
                 return
             if trio.current_time() >= note_at:
@@ -297,16 +334,18 @@ class LogArchiver:
     async def _store_confirmation(self) -> None:
         if self._unstored is not None:
             await self._write(self._unstored.name, b"")
-            self._unstored, self._confirm_at = None, trio.current_time() + self._context.schedule.report_s
+            self._unstored = None
+            self._confirm_at = trio.current_time() + self._context.schedule.report_s
 
     async def _write(self, name: str, content: bytes) -> None:
         await self._context.call(write_object, self._context.store, self.folder + name, content)
 
     async def _renew_base(self) -> None:
+        def newest_stored() -> Base | None:
+            return next(Folder(self._context.store, self.folder).newest_bases(), None)
+
         async def attempt() -> Base:
-            stored = await self._context.call(
-                lambda: next(Folder(self._context.store, self.folder).newest_bases(), None)
-            )
+            stored = await self._context.call(newest_stored)
             if stored and not self._is_due(stored) and stored.commit >= self._unbroken_since:
                 return stored  # another archiver came first
             taken = await self._take_base()
@@ -346,7 +385,8 @@ class LogArchiver:
         uploaded.set()
 
         async def upload() -> None:
-            copied, note_at = 0, trio.current_time() + PROGRESS_S
+            copied = 0
+            note_at = trio.current_time() + PROGRESS_S
             async for name, content in uploads:
                 await self._persist(self._write, name, content)
                 uploaded.set()
@@ -360,7 +400,8 @@ class LogArchiver:
             await uploaded.wait()
             uploaded = trio.Event()
             base.parts.append(waiting[0].file)
-            to_upload.send_nowait((base.part_name(len(base.parts) - 1), b"".join(one.content for one in waiting)))
+            name = base.part_name(len(base.parts) - 1)
+            to_upload.send_nowait((name, b"".join(part.content for part in waiting)))
             waiting.clear()
 
         async def copy() -> None:
@@ -373,11 +414,14 @@ class LogArchiver:
         async def take(part: BackupPart) -> None:
             nonlocal base
             if part.file == DATA_FILE and not base.through:  # from here on, the copy's content is fixed
-                if (end := await self._source.extent(node)).era != self._era:
+                end = await self._source.extent(node)
+                if end.era != self._era:
                     raise Unavailable(f"{node.node} has another era of the log {self.name}")
                 base = replace(base, through=end.commit, timestamp=end.timestamp, last_seq=end.last_seq)
-            if waiting and (part.file != waiting[0].file or sum(len(one.content) for one in waiting) >= OBJECT_BYTES):
-                await flush()
+            if waiting:
+                waiting_bytes = sum(len(earlier.content) for earlier in waiting)
+                if part.file != waiting[0].file or waiting_bytes >= OBJECT_BYTES:
+                    await flush()
             waiting.append(part)
             with trio.move_on_after(READ_AHEAD_S):
                 await uploaded.wait()
@@ -385,8 +429,18 @@ class LogArchiver:
         async with self._context.base_uploads:
             node = await self._source.choose()
             node = replace(node, commit=max(node.commit, self._unbroken_since))
-            made, logs = time.time_ns(), self._context.logs
-            base = Base(self.name, self._cluster, self._eras, made, node.commit, 0, 0, 0, [], logs)
+            base = Base(
+                log=self.name,
+                cluster=self._cluster,
+                eras=self._eras,
+                made=time.time_ns(),
+                commit=node.commit,
+                through=0,
+                timestamp=0,
+                last_seq=0,
+                parts=[],
+                logs=self._context.logs,
+            )
             try:
                 await race(copy, upload)
             except LanyingError:  # in a store that is nearly full, the parts would take the space of the entries
@@ -403,8 +457,17 @@ class LogArchiver:
         """Returns whether all parts of ``base`` are in the store, and deletes the rest of it if not. If the upload has
         stalled, pruning may have taken its parts for those of a killed archiver.
         """
-        store, folder = self._context.store, self.folder + base.name
-        if len(names := [stored.name for stored in store.objects(folder)]) <= len(base.parts):
-            store.delete(names[::-1])
-            return False
-        return True
+        store = self._context.store
+        names = [stored.name for stored in store.objects(self.folder + base.name)]
+        if len(names) > len(base.parts):  # the manifest is one more
+            return True
+        store.delete(list(reversed(names)))
+        return False
+
+
+def _first_manifest(folder: Folder, names: list[BaseName]) -> Base | None:
+    """The manifest of the first of the bases ``names`` that has a readable one."""
+    for name in names:
+        if base := folder.manifest(name):
+            return base
+    return None

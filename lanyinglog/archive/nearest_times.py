@@ -25,11 +25,18 @@ def nearest_times(time: int | None, failed: Folder, main: Folder, wanted: Iterab
         covered = {folder.log for folder, own in periods.items() if _covers(own, at)}
         return all(folder.log in covered for folder, own in periods.items() if _exists(folder, own, main, at))
 
-    ends = sorted(at for own in periods.values() for period in own for at in (period.start, period.end))
-    ends = [at for at in ends if _covers(periods[failed], at)]
-    ends = [at for at in ends if works(at)] or ends
-    before = [at for at in ends if time is None or at < time]
-    return before[-1:] + ends[len(before) :][:1]
+    ends: list[int] = []
+    for own in periods.values():
+        for period in own:
+            ends += [period.start, period.end]
+    of_failed = [at for at in sorted(ends) if _covers(periods[failed], at)]
+    of_all = [at for at in of_failed if works(at)]
+    candidates = of_all or of_failed
+    if time is None:
+        return candidates[-1:]
+    before = [at for at in candidates if at < time]
+    after = [at for at in candidates if at >= time]
+    return before[-1:] + after[:1]
 
 
 def _covers(periods: Sequence[Coverage], at: int) -> bool:
@@ -37,8 +44,12 @@ def _covers(periods: Sequence[Coverage], at: int) -> bool:
 
 
 def _exists(folder: Folder, periods: Sequence[Coverage], main: Folder, at: int) -> bool:
-    if folder.log == MAIN or not periods:
-        return folder.log == MAIN
-    earlier = (base for base in main.bases if base.made < folder.bases[0].made)
-    absent_at = [max(base.made, base.timestamp) for base in earlier if not folder.path.startswith(tuple(base.logs))]
-    return max([periods[0].start - _NEAR_NS, *absent_at]) < at <= periods[-1].end + _NEAR_NS
+    if folder.log == MAIN:
+        return True
+    if not periods:
+        return False
+    absent_until = periods[0].start - _NEAR_NS
+    for base in main.bases:
+        if base.made < folder.bases[0].made and not folder.path.startswith(tuple(base.logs)):
+            absent_until = max(absent_until, base.made, base.timestamp)
+    return absent_until < at <= periods[-1].end + _NEAR_NS

@@ -74,8 +74,10 @@ class DirectoryStore:
             yield
         except OSError as error:
             is_lasting = isinstance(error, PermissionError | NotADirectoryError | FileExistsError)
-            kind = ArchiveRefused if is_lasting or error.errno == lasting else ArchiveUnavailable
-            raise kind(f"{error.filename or self.address}: {error.strerror}") from error
+            message = f"{error.filename or self.address}: {error.strerror}"
+            if is_lasting or error.errno == lasting:
+                raise ArchiveRefused(message) from error
+            raise ArchiveUnavailable(message) from error
 
     def put(self, name: str, content: bytes) -> None:
         path = self._root / name
@@ -102,8 +104,14 @@ class DirectoryStore:
             yield from children
 
     def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
-        names = (folder + child.name + "/" * child.is_dir(follow_symlinks=False) for child in self._children(folder))
-        for name in sorted(name for name in names if name > after or name.endswith("/")):
+        names = []
+        for child in self._children(folder):
+            name = folder + child.name
+            if child.is_dir(follow_symlinks=False):
+                names.append(name + "/")
+            elif name > after:
+                names.append(name)
+        for name in sorted(names):
             if name.endswith("/"):
                 yield from self.objects(name, after)
                 continue
@@ -118,6 +126,9 @@ class DirectoryStore:
         with self._explained():
             for name in names:
                 (self._root / name).unlink(missing_ok=True)
-        for folder in sorted({parent for name in names for parent in Path(name).parents[:-1]}, reverse=True):
+        folders: set[Path] = set()
+        for name in names:
+            folders.update(Path(name).parents[:-1])  # the last is the root
+        for folder in sorted(folders, reverse=True):
             with suppress(OSError):  # it is not empty
                 (self._root / folder).rmdir()

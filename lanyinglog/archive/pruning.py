@@ -7,7 +7,7 @@ stays, and so does that of a log which has lost its quorum. It writes nothing, a
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from itertools import islice, takewhile
+from itertools import islice
 
 from lanyinglog.archive.catalog import Folder, all_folders, numbers_in
 from lanyinglog.archive.layout import MANIFEST, NS, BaseName
@@ -29,7 +29,8 @@ def prune(store: ObjectStore, *, eras: Collection[str], live: Collection[str], c
 
     A folder in which the store fails does not keep the others from being pruned. The first error is raised in the end.
     """
-    deleted, errors = 0, []
+    deleted = 0
+    errors = []
     for folder in all_folders(store):
         try:
             if not _is_own(folder, eras, live):
@@ -53,7 +54,13 @@ def _is_own(folder: Folder, eras: Collection[str], live: Collection[str]) -> boo
         return not set(folder.newest.eras).isdisjoint(eras)
     if not folder.damage or folder.era in eras:
         return True
-    return folder.log != MAIN and any(path.partition("/")[0] == folder.path.partition("/")[0] for path in live)
+    if folder.log == MAIN:
+        return False
+    return any(_top_folder(path) == _top_folder(folder.path) for path in live)
+
+
+def _top_folder(path: str) -> str:
+    return path.partition("/")[0]
 
 
 def _has_ended(folder: Folder, cutoff: int) -> bool:
@@ -61,9 +68,11 @@ def _has_ended(folder: Folder, cutoff: int) -> bool:
 
 
 def _everything(folder: Folder) -> Iterator[str]:
-    yield from (folder.path + base.name + MANIFEST for base in folder.base_names)
+    for base in folder.base_names:
+        yield folder.path + base.name + MANIFEST
     for kind in ("entries/", "confirmed/", "base/"):
-        yield from (stored.name for stored in folder.store.objects(folder.path + kind))
+        for stored in folder.store.objects(folder.path + kind):
+            yield stored.name
 
 
 def _is_complete(folder: Folder, name: BaseName) -> bool:
@@ -72,7 +81,9 @@ def _is_complete(folder: Folder, name: BaseName) -> bool:
     """
     if folder.complete_base(name):
         return True
-    first = next(folder.store.objects(folder.path + name.name), None) if name in folder.cold else None
+    if name not in folder.cold:
+        return False
+    first = next(folder.store.objects(folder.path + name.name), None)
     return first is not None and "/00000000." in first.name
 
 
@@ -80,39 +91,65 @@ def _obsolete(folder: Folder, cutoff: int, abandoned_s: float) -> Iterator[str]:
     """Yields the names of the objects to delete: what precedes the newest complete base that is older than ``cutoff``,
     and unfinished uploads.
     """
-    store, path = folder.store, folder.path
-    older = sorted((name for name in folder.base_names if name.made < cutoff), key=lambda name: -name.made)
-    oldest = next((name for name in older if _is_complete(folder, name)), BaseName(0, 0))
-    old = [name for name in older if name.made < oldest.made]
-    yield from (path + name.name + MANIFEST for name in old)  # first, so that nobody begins to read such a base
-    kept = [name for name in folder.base_names if name.made >= oldest.made]
+    before_cutoff = sorted((name for name in folder.base_names if name.made < cutoff), key=lambda name: -name.made)
+    oldest_kept = BaseName(0, 0)
+    for name in before_cutoff:
+        if _is_complete(folder, name):
+            oldest_kept = name
+            break
+    old = [name for name in before_cutoff if name.made < oldest_kept.made]
+    for name in old:  # first, so that nobody begins to read such a base
+        yield folder.path + name.name + MANIFEST
+    yield from _obsolete_parts(folder, old, abandoned_s)
+    index = 0
+    if oldest_kept.made:
+        index = min(name.commit for name in folder.base_names if name.made >= oldest_kept.made)
+    for last, object_name in _numbered(folder, "entries/", index):
+        if last <= index:
+            yield object_name
+    for time, object_name in _numbered(folder, "confirmed/", index):
+        if time >= oldest_kept.made:
+            break
+        yield object_name
+    yield from _abandoned_files(folder, abandoned_s)
+
+
+def _obsolete_parts(folder: Folder, old: Collection[BaseName], abandoned_s: float) -> Iterator[str]:
+    """Yields the names of the parts of the ``old`` bases, and of unfinished ones not written since ``abandoned_s``."""
     for name in folder.base_names:
-        if name in old or folder.manifest(name) is None:
-            parts = list(store.objects(path + name.name))
-            is_abandoned = all(part.modified_s < abandoned_s and not part.name.endswith(MANIFEST) for part in parts)
-            yield from (part.name for part in parts if name in old or is_abandoned)
-    index = min(name.commit for name in kept) if oldest.made else 0
-    yield from (name for last, name in _numbered(folder, "entries/", index) if last <= index)
-    confirmations = takewhile(lambda found: found[0] < oldest.made, _numbered(folder, "confirmed/", index))
-    yield from (name for _, name in confirmations)
+        if name not in old and folder.manifest(name) is not None:
+            continue
+        parts = list(folder.store.objects(folder.path + name.name))
+        is_abandoned = all(part.modified_s < abandoned_s and not part.name.endswith(MANIFEST) for part in parts)
+        if name in old or is_abandoned:
+            for part in parts:
+                yield part.name
+
+
+def _abandoned_files(folder: Folder, abandoned_s: float) -> Iterator[str]:
+    """Yields the names of the partial files of entries and confirmations that were written before ``abandoned_s``."""
     for kind in ("entries/", "confirmed/"):
-        partial = (
-            one for one in store.objects(path + kind, path + kind + _AFTER_NUMBERS) if one.name.endswith(PARTIAL)
-        )
-        yield from (stored.name for stored in partial if stored.modified_s < abandoned_s)
+        path = folder.path + kind
+        for stored in folder.store.objects(path, path + _AFTER_NUMBERS):
+            if stored.name.endswith(PARTIAL) and stored.modified_s < abandoned_s:
+                yield stored.name
 
 
 def _numbered(folder: Folder, kind: str, index: int) -> Iterator[tuple[int, str]]:
     """The second number and the name of each object whose first number is at most ``index``."""
     for stored in folder.store.objects(folder.path + kind):
-        if numbers := numbers_in(stored.name):
-            if numbers[0] > index:
-                return
-            yield numbers[1], stored.name
+        numbers = numbers_in(stored.name)
+        if numbers is None:
+            continue
+        first, second = numbers
+        if first > index:
+            return
+        yield second, stored.name
 
 
 def _delete(store: ObjectStore, names: Iterable[str]) -> int:
-    count, left = 0, iter(names)
+    count = 0
+    left = iter(names)
     while some := list(islice(left, _DELETES_MAX)):
         store.delete(some)
         count += len(set(some))

@@ -38,7 +38,8 @@ def read_ahead(
     try:
         for listed in objects:
             name = folder + listed.name
-            waiting.append((listed, partial(finish, name, threads.submit(fetch_object, store, name))))
+            fetched = threads.submit(fetch_object, store, name)
+            waiting.append((listed, partial(finish, name, fetched)))
             while len(waiting) >= OBJECTS_MAX or sum(ahead.size for ahead, _ in waiting) >= BYTES_MAX:
                 yield waiting.popleft()
         while waiting:

@@ -39,10 +39,16 @@ class Cut:
     seq: int | None = None
 
     def follows(self, base: Base) -> bool:
-        return (self.time is None or base.timestamp <= self.time) and (self.seq is None or base.last_seq <= self.seq)
+        if self.time is not None and base.timestamp > self.time:
+            return False
+        return self.seq is None or base.last_seq <= self.seq
 
     def __str__(self) -> str:
-        return utc_time(self.time) if self.time is not None else "its end" if self.seq is None else f"seq {self.seq}"
+        if self.time is not None:
+            return utc_time(self.time)
+        if self.seq is not None:
+            return f"seq {self.seq}"
+        return "its end"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +67,9 @@ class Rebuilt:
 
 def rebuild(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Rebuilt:
     """Writes the log into the new ``directory``. An older base replaces a damaged one. Raises `NotRestorable`."""
-    for base in filter(cut.follows, folder.newest_bases()):
+    for base in folder.newest_bases():
+        if not cut.follows(base):
+            continue
         if _download(folder, base, directory, progress):
             with _opened(directory) as store:
                 copy = _Copy(store, base.commit)
@@ -70,13 +78,16 @@ def rebuild(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Re
                     entries = folder.entries_after(copy.machine.applied, cut.time or 0)
                     return _advance(copy, entries, folder, base, cut, progress)
         shutil.rmtree(directory)
-    if folder.log != MAIN and cut.time and (rebuilt := _rebuild_from_start(folder, cut, directory, progress)):
-        return rebuilt
+    if folder.log != MAIN and cut.time:
+        rebuilt = _rebuild_from_start(folder, cut, directory, progress)
+        if rebuilt is not None:
+            return rebuilt
     raise NotRestorable(f"the log {folder.log} has no usable base from before {cut}")
 
 
 def _opened(directory: Path) -> closing[LmdbStore]:
-    return closing(LmdbStore.open(directory, **asdict(backup.peek(directory)[0]), create=False))
+    identity, _ = backup.peek(directory)
+    return closing(LmdbStore.open(directory, **asdict(identity), create=False))
 
 
 def _rebuild_from_start(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Rebuilt | None:
@@ -86,16 +97,20 @@ def _rebuild_from_start(folder: Folder, cut: Cut, directory: Path, progress: Pro
     A new log gets its first base some seconds after its creation. That base still has the entries in between.
     """
     with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
-        for base in folder.bases[:1]:
-            if not _download(folder, base, source := Path(scratch, "base"), progress):
+        if not folder.bases:
+            return None
+        base = folder.bases[0]
+        source = Path(scratch, "base")
+        if not _download(folder, base, source, progress):
+            return None
+        with _opened(source) as later:
+            first_index, _ = later.bounds()
+            if first_index != 1:
                 return None
-            with _opened(source) as later:
-                if later.bounds()[0] == 1:
-                    stored = ((later.entry(index), base.made) for index in range(1, base.commit + 1))
-                    with closing(LmdbStore.open(directory, **asdict(later.identity))) as store:
-                        entries = chain(stored, folder.entries_after(base.commit))
-                        return _advance(_Copy(store, 0), entries, folder, base, cut, progress)
-    return None
+            stored = ((later.entry(index), base.made) for index in range(1, base.commit + 1))
+            with closing(LmdbStore.open(directory, **asdict(later.identity))) as store:
+                entries = chain(stored, folder.entries_after(base.commit))
+                return _advance(_Copy(store, 0), entries, folder, base, cut, progress)
 
 
 def _download(folder: Folder, base: Base, directory: Path, progress: Progress) -> bool:
@@ -105,10 +120,13 @@ def _download(folder: Folder, base: Base, directory: Path, progress: Progress) -
         with backup.files_in(directory) as write:
             for number, file in enumerate(base.parts):
                 progress(f"log {folder.log}: part {number + 1:,} of {len(base.parts):,} of its base")
-                write(file, read_object(folder.store, folder.path + base.part_name(number))[0])
+                content, _ = read_object(folder.store, folder.path + base.part_name(number))
+                write(file, content)
+                del content  # before the next part is read
         progress(f"log {folder.log}: checking its base")
         backup.check_copy(directory, source=folder.path + base.name)
-        if backup.peek(directory)[1].installing:
+        _, state = backup.peek(directory)
+        if state.installing:
             raise NotRestorable(f"{folder.path}{base.name} was copied while a snapshot replaced it")
     except backup.DamagedBackup as error:
         folder.leave_out(base.key, error)
@@ -121,31 +139,55 @@ def _advance(
 ) -> Rebuilt:
     machine = copy.machine
     progress(f"log {folder.log}: reading the entries after its base")
-    timestamp, uploaded = base.timestamp if machine.applied >= base.through else machine.last_timestamp, base.made
+    if machine.applied >= base.through:
+        timestamp = base.timestamp
+    else:
+        timestamp = machine.last_timestamp
+    uploaded = base.made
     is_reached = machine.last_seq == cut.seq
-    for entry, entry_uploaded in () if is_reached else entries:
+    if is_reached:
+        entries = ()
+    for entry, entry_uploaded in entries:
         own = parse_entry(entry.command).timestamp  # also of a purge, unlike the machine's; 0 for a no-op
-        if is_reached := cut.time is not None and own > cut.time:
-            _check_clock(
-                folder, cut, machine, max(timestamp, folder.confirmed_until(machine.applied)), own - entry_uploaded
-            )
+        if cut.time is not None and own > cut.time:
+            complete = max(timestamp, folder.confirmed_until(machine.applied))
+            _check_clock(folder, cut, machine, complete, own - entry_uploaded)
+            is_reached = True
             break
         copy.append(entry)
         if own:
             timestamp, uploaded = own, entry_uploaded
         if not copy.pending:
             progress(f"log {folder.log}: entry {entry.index:,}, of {utc_time(timestamp)}")
-        if is_reached := cut.seq is not None and machine.last_seq >= cut.seq:
+        if cut.seq is not None and machine.last_seq >= cut.seq:
+            is_reached = True
             break
     is_ahead = timestamp > uploaded + AHEAD_NS
-    time = uploaded if is_ahead else timestamp
+    if is_ahead:
+        time = uploaded
+    else:
+        time = timestamp
     if not is_reached:
-        time, last = max(time, folder.confirmed_until(machine.applied)), folder.last_known()
-        if not (machine.applied >= last if cut == Cut() else cut.time is not None and cut.time <= time):
-            lacks = f"entry {machine.applied + 1:,} is missing" if machine.applied < last else "the archive ends"
-            raise NotRestorable(f"the log {folder.log} does not reach {cut}: {lacks} after seq {machine.last_seq}")
+        time = max(time, folder.confirmed_until(machine.applied))
+        _check_end(folder, cut, machine, time)
     copy.flush()
     return Rebuilt(folder, machine.applied, cut.time or time, is_ahead, machine.last_timestamp, machine.logs.routes)
+
+
+def _check_end(folder: Folder, cut: Cut, machine: StateMachine, complete: int) -> None:
+    """Raises `NotRestorable` if the entries have run out too early for ``cut``. ``machine`` has applied them all, and
+    they are complete up to the time ``complete``.
+    """
+    lacks_entries = machine.applied < folder.last_known()
+    if cut == Cut() and not lacks_entries:
+        return
+    if cut.time is not None and cut.time <= complete:
+        return
+    if lacks_entries:
+        why = f"entry {machine.applied + 1:,} is missing"
+    else:
+        why = "the archive ends"
+    raise NotRestorable(f"the log {folder.log} does not reach {cut}: {why} after seq {machine.last_seq}")
 
 
 def _check_clock(folder: Folder, cut: Cut, machine: StateMachine, complete: int, ahead: int) -> None:
@@ -172,7 +214,8 @@ class _Copy:
         self._pending_bytes = 0
         store.fold()
         commit = max(commit, store.hard_state().commit, store.applied())
-        if store.bounds()[1] > commit:  # a later leader may have replaced these entries
+        _, last_index = store.bounds()
+        if last_index > commit:  # a later leader may have replaced these entries
             store.write(Writes(truncate_from=commit + 1))
         self.machine.load(store.applied(), store.each_row())
         self._trimmer = Trimmer(store=store, machine=self.machine)
@@ -187,11 +230,15 @@ class _Copy:
             self.flush()
 
     def flush(self) -> None:
-        store, applied, before = self._store, self.machine.applied, self._store.hard_state()
+        store = self._store
+        applied = self.machine.applied
+        before = store.hard_state()
         if applied == store.applied():
             return
-        term = max([before.term, *(one.term for one in self.pending[-1:])])
-        hard = HardState(term, before.vote if term == before.term else None, applied)
+        if self.pending and self.pending[-1].term > before.term:
+            hard = HardState(self.pending[-1].term, None, applied)
+        else:
+            hard = HardState(before.term, before.vote, applied)
         store.write(Writes(entries=self.pending, hard_state=hard, checkpoint=self.machine.take_checkpoint()))
         self.pending, self._pending_bytes = [], 0
         self._trimmer.checkpointed(applied, self.machine.log_start.first_index)

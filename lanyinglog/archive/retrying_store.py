@@ -67,12 +67,16 @@ class RetryingStore:
         return self._retry(partial(self._store.folders, folder))
 
     def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
-        listing: list[Iterator[ObjectInfo]] = []
+        listing: Iterator[ObjectInfo] | None = None
 
         def next_object() -> ObjectInfo | None:
-            rest = listing.pop() if listing else self._store.objects(folder, after)  # one that has failed is spent
+            nonlocal listing
+            rest = listing
+            listing = None  # one that fails is spent, so the next attempt lists anew
+            if rest is None:
+                rest = self._store.objects(folder, after)
             found = next(rest, None)
-            listing.append(rest)
+            listing = rest
             return found
 
         while stored := self._retry(next_object):

@@ -39,11 +39,40 @@ def check_credentials(environment: Mapping[str, str]) -> None:
     """Raises `ConfigError` if ``environment`` has no credentials for S3, or malformed ones. Without any, the library
     would ask for those of a cloud's machine, and its error would not name the cause.
     """
-    if not any(all(map(environment.get, names)) for names in _CREDENTIALS):
+    if not any(_has_all(environment, names) for names in _CREDENTIALS):
         raise ConfigError(f"there are no credentials for S3: set {' and '.join(_KEYS)}, or see docs/archive.md")
     for name in _SECRETS:
         if not re.fullmatch("[ -~]*", environment.get(name, "")):
             raise ConfigError(f"{name} has a line break, or another character that no key has")
+
+
+def _has_all(environment: Mapping[str, str], names: Sequence[str]) -> bool:
+    return all(environment.get(name) for name in names)
+
+
+def _cause_in(text: str) -> str:
+    """The cause that the ``text`` of a library's error names: the service's own words, or else the library's first line
+    and the system's error.
+    """
+    said = re.findall(r"<(?:Code|Message)>([^<]+)", text)
+    if said:
+        return ": ".join(said[:2])
+    first_line, _, _ = text.partition("\n")
+    _, _, summary = first_line.rpartition(" - ")
+    messages = re.findall(r'(?:message|error): "([^"]+)"', text)
+    kinds = re.findall("TimedOut|InvalidCertificate", text)
+    return ": ".join([summary, *messages[-1:], *kinds[:1]])
+
+
+def _without_secrets(text: str) -> str:
+    for name in _SECRETS:
+        if secret := os.environ.get(name):
+            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", text)
+    return text
+
+
+def _power_of_two_above(number: int) -> int:
+    return 1 << number.bit_length()
 
 
 @dataclass
@@ -67,7 +96,9 @@ class BucketStore:
             from obstore.store import S3Store
         except ImportError:
             raise ConfigError('an archive in S3 needs the extra s3: pip install ".[s3]"') from None
-        self.address, self._library_error = address.rstrip("/"), BaseError
+        bucket, prefix = found[1], found[2].removeprefix("/")
+        self.address = address.rstrip("/")
+        self._library_error = BaseError
         self._where = self.address
         config: Any = {}
         if endpoint is not None:
@@ -77,10 +108,12 @@ class BucketStore:
 
         @cache  # at most two for each power of two
         def client(patience: int, has_checksum: bool) -> S3Store:
-            checksum = {"checksum_algorithm": "SHA256"} if has_checksum else {}
+            checksum = {}
+            if has_checksum:
+                checksum["checksum_algorithm"] = "SHA256"
             return S3Store(
-                found[1],
-                prefix=found[2][1:] or None,
+                bucket,
+                prefix=prefix or None,
                 config=config | checksum,
                 client_options={
                     "allow_http": (endpoint or "").startswith("http:"),
@@ -90,7 +123,8 @@ class BucketStore:
                 retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=10)},
             )
 
-        self._client, self._needs_checksum = client, False
+        self._client = client
+        self._needs_checksum = False
         self._upload_s_per_byte = 0.0  # of the last large upload
         self._of_thread = threading.local()  # its last download, if that was cut off
         with self._explained():
@@ -102,15 +136,7 @@ class BucketStore:
             yield
         except (self._library_error, OSError, ValueError) as error:
             text = str(error)
-            # The service's own words, or else the library's first line and the system's error.
-            said = re.findall(r"<(?:Code|Message)>([^<]+)", text)[:2]
-            causes = (
-                re.findall(r'(?:message|error): "([^"]+)"', text)[-1:]
-                + re.findall("TimedOut|InvalidCertificate", text)[:1]
-            )
-            why = ": ".join(said or [text.partition("\n")[0].rpartition(" - ")[2], *causes])
-            for secret in filter(None, map(os.environ.get, _SECRETS)):
-                why = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", why)
+            why = _without_secrets(_cause_in(text))
             if re.search("status code: (301|401|403|404)", text):
                 raise ArchiveRefused(f"{self._where}: {why:.500}") from None
             raise ArchiveUnavailable(f"{self._where}: {why:.500}") from None
@@ -121,11 +147,12 @@ class BucketStore:
         The library takes all of an upload for silence, so a timeout may mean a lost reply or a slow link. The first
         attempt gets the time that the link has lately needed, and each further one twice as much.
         """
-        patience_max = 1 << (len(content) // UPLOAD_BYTES_MIN).bit_length()
+        patience_max = _power_of_two_above(len(content) // UPLOAD_BYTES_MIN)
         expected_s = len(content) * self._upload_s_per_byte
-        patience = min(1 << int(2 * expected_s / SILENCE_S_MAX).bit_length(), patience_max)
+        patience = min(_power_of_two_above(int(2 * expected_s / SILENCE_S_MAX)), patience_max)
         while True:
-            began, limit_s = time.monotonic(), patience * SILENCE_S_MAX
+            began = time.monotonic()
+            limit_s = patience * SILENCE_S_MAX
             try:
                 self._upload(name, content, patience)
                 break
@@ -166,13 +193,16 @@ class BucketStore:
                 return self._finish(download)
         except ArchiveUnavailable as error:
             if "InvalidRange" not in error.message:  # a shorter object has replaced it
-                self._of_thread.download, error.has_progressed = download, len(download.content) > had
+                self._of_thread.download = download
+                error.has_progressed = len(download.content) > had
             raise
         return None
 
     def _finish(self, download: _Download) -> bytes:
         at = len(download.content)
-        options: Any = {"range": {"offset": at}} if at else None
+        options: Any = None
+        if at:
+            options = {"range": {"offset": at}}
         response = self._bucket.get(download.name, options=options)
         if at and response.meta["e_tag"] != download.version:  # another archiver has written it again
             download.content.clear()
@@ -185,9 +215,8 @@ class BucketStore:
     def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
         with self._explained():
             for page in self._bucket.list(folder or None, offset=after or None, chunk_size=1_000):
-                yield from (
-                    ObjectInfo(entry["path"], entry["size"], entry["last_modified"].timestamp()) for entry in page
-                )
+                for entry in page:
+                    yield ObjectInfo(entry["path"], entry["size"], entry["last_modified"].timestamp())
 
     def folders(self, folder: str) -> list[str]:
         with self._explained():

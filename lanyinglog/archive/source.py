@@ -61,7 +61,8 @@ class LogSource:
         """Asks a leader that a majority still follows where the log ends. Returns that, and the leader's welcome."""
         async with self._connected("no leader", self._servers.open_leader) as conn:
             self._failed.note(conn.address)  # so that entries are read from a follower
-            return (await _entries(conn, ReadEntries(confirm=True, log=self._servers.log)))[0], conn.welcome
+            end, _ = await _entries(conn, ReadEntries(confirm=True, log=self._servers.log))
+            return end, conn.welcome
 
     async def read(self, *, era: str, after: int, commit: int, bytes_max: int) -> tuple[EntriesEnd, bytes]:
         """Reads packed entries after the index ``after`` from any node. There is at least one if ``commit`` is beyond
@@ -83,8 +84,9 @@ class LogSource:
         servers = self._servers
         await servers.locate()
         order = servers.nodes.zones.order(self._failed.ranks(servers.nodes.addresses), servers.nodes.given)
-        fit = [one for one in order if one not in self._unfit or one == servers.nodes.leader]
-        unfit, self._unfit = self._unfit, set()  # if none of the others answers, all are tried next time
+        unfit = self._unfit
+        fit = [address for address in order if address not in unfit or address == servers.nodes.leader]
+        self._unfit = set()  # if none of the others answers, all are tried next time
         if conn := await open_first(servers, fit or order, self._failed):
             self._unfit = unfit
         return conn
@@ -94,7 +96,8 @@ class LogSource:
 
     async def extent(self, source: BackupSource) -> EntriesEnd:
         async with self._connected("no node", partial(self._servers.try_open, source.address)) as conn:
-            return (await _entries(conn, ReadEntries(log=self._servers.log)))[0]
+            end, _ = await _entries(conn, ReadEntries(log=self._servers.log))
+            return end
 
     async def copy(self, source: BackupSource, take: Callable[[BackupPart], Awaitable[None]]) -> None:
         """Streams the files of a node, no faster than ``take`` returns."""
@@ -108,19 +111,23 @@ async def _entries(conn: NodeConnection, asked: ReadEntries) -> tuple[EntriesEnd
     async def take(part: EntriesPart) -> None:
         parts.append(part.content)
 
-    return await _stream(conn, asked, take, EntriesEnd, ANSWER_S), b"".join(parts)
+    end = await _stream(conn, asked, take, EntriesEnd, ANSWER_S)
+    return end, b"".join(parts)
 
 
 async def _stream(
     conn: NodeConnection, asked: WireMessage, take: Callable[..., Awaitable[None]], end: type[End], silence_s: float
 ) -> End:
-    await conn.send(asked, request := conn.new_request())
+    request = conn.new_request()
+    await conn.send(asked, request)
     while True:
         with trio.move_on_after(silence_s) as silence:
             received = await conn.receive()
         if silence.cancelled_caught:
             raise ConnectionLost(f"{conn.address} has sent nothing for {silence_s:g} s")
-        for reply in (reply for id, reply in received if id == request):
+        for id, reply in received:
+            if id != request:
+                continue
             if isinstance(reply, end):
                 return reply
             if isinstance(reply, Error):
