@@ -14,6 +14,7 @@ from lanyinglog.format.tables import allowed_keys
 from lanyinglog.format.topics import covers, topic_token
 
 _LIST = re.compile(r"(user|room):[0-9]+:(.+):")
+_NEEDS_OPTION = "that requires --change-rooms or --change-rooms-as"
 
 
 def why_not_in_room(rights: Sequence[RoomRight], roles: Mapping[str, str], asked: str) -> str | None:
@@ -21,10 +22,14 @@ def why_not_in_room(rights: Sequence[RoomRight], roles: Mapping[str, str], asked
 
     ``roles`` are the user's, by the escaped name of the room.
     """
-    fitting = [(token, one.role) for one in rights if (token := _token_that_fits(one, asked))]
-    if not fitting:
+    roles_by_token: dict[str, list[str | None]] = {}
+    for right in rights:
+        token = _token_that_fits(right, asked)
+        if token is not None:
+            roles_by_token.setdefault(token, []).append(right.role)
+    if not roles_by_token:
         return None
-    token = fitting[0][0]
+    token = next(iter(roles_by_token))  # that of the first right that fits
     if token in ("*", ">"):
         return "a wildcard can't stand for the room, so name each room"
     room = unquote(token.encode(errors="replace"))
@@ -32,38 +37,53 @@ def why_not_in_room(rights: Sequence[RoomRight], roles: Mapping[str, str], asked
         return None
     if token not in roles:
         return f"the user is not a member of the room {room!r}"
-    needed = dict.fromkeys(role for other, role in fitting if other == token)
+    needed = dict.fromkeys(roles_by_token[token])
     if None in needed or roles[token] in needed:
         return "the key allows it, but the token's own claims do not"
-    return f"the user lacks the role {' or '.join(map(str, needed))} in the room {room!r}"
+    alternatives = " or ".join(str(role) for role in needed)
+    return f"the user lacks the role {alternatives} in the room {room!r}"
 
 
 def _token_that_fits(right: RoomRight, asked: str) -> str | None:
     """What ``asked`` has in the place of the room, if ``right`` for such a room would cover it."""
     if not right.kind.startswith("table"):
         token = right.token_in(asked)
-        return token if token and covers(right.for_token(token), asked) else None
+        if token and covers(right.for_token(token), asked):
+            return token
+        return None
     table, _, key = asked.partition(":")
     token = right.token_in(key)
-    return token if token and allowed_keys([right.for_token(token)], table).has(key.encode(errors="replace")) else None
+    if not token:
+        return None
+    allowed = allowed_keys([right.for_token(token)], table)
+    if allowed.has(key.encode(errors="replace")):
+        return token
+    return None
 
 
 def refused_change(rights: Sequence[RoomRight], roles: Mapping[str, str], key: str, user: str) -> str | None:
     """What ``user`` with these ``rights`` to write tables is told about the row ``key`` of `ROOMS_TABLE`."""
-    found = MembershipKey.parse(key.encode(errors="replace"))
-    if key and found is None:
+    if not key:
+        return f"may not change the members of rooms: {_NEEDS_OPTION}"
+    membership = MembershipKey.parse(key.encode(errors="replace"))
+    if membership is None:
         return None
-    why = found and why_not_in_room(rights, roles, f"{ROOMS_TABLE}:{topic_token(found.room)}")
-    if found and not why and found.user == user and topic_token(found.room) not in roles:
-        why = "the user is not a member, and to join requires --change-rooms"
-    room = f"{found.room!r}" if found else "rooms"
-    return f"may not change the members of {room}: {why or 'that requires --change-rooms or --change-rooms-as'}"
+    token = topic_token(membership.room)
+    why = why_not_in_room(rights, roles, f"{ROOMS_TABLE}:{token}")
+    if why is None:
+        if membership.user == user and token not in roles:
+            why = "the user is not a member, and to join requires --change-rooms"
+        else:
+            why = _NEEDS_OPTION
+    return f"may not change the members of {membership.room!r}: {why}"
 
 
 def refused_list(prefix: str) -> str | None:
     """What a user of a key with rooms is told about the rows of `ROOMS_TABLE` that begin with ``prefix``."""
-    if (found := _LIST.fullmatch(prefix)) is None:
+    found = _LIST.fullmatch(prefix)
+    if found is None:
         return None
-    if found[1] == "user":
-        return f"may not list the rooms of {found[2]!r}, who is another user"
-    return f"may not list the members of {found[2]!r}: the user is not a member of that room"
+    kind, name = found.groups()
+    if kind == "user":
+        return f"may not list the rooms of {name!r}, who is another user"
+    return f"may not list the members of {name!r}: the user is not a member of that room"
