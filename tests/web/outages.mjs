@@ -66,6 +66,15 @@ const cases = {
     await until(24)
     return [...endings, await publish(), await get()]
   },
+  "fail fast after a large request": async () => {
+    const publishOnce = (payload) => ending(client.publishOnce(`${now()}`, [["t", payload]], { timeout: 2 }))
+    await publishOnce(crypto.getRandomValues(new Uint8Array(20_000)))
+    await publishOnce("x")
+    await until(5)
+    await publishOnce("x")
+    await until(9)
+    return publishOnce("x")
+  },
   /** The node takes no connection after the first two, so a call that needs a third fails. */
   "no further connection": async () => {
     await Promise.all([publish(), get()])

@@ -264,6 +264,12 @@ def test_new_calls_fail_fast_until_the_client_has_noticed_the_recovery(clock, fa
     ]
 
 
+def test_an_idle_connection_for_large_requests_does_not_delay_failing_fast(clock) -> None:
+    node = Node(clock, following=FROM_THE_FAULT)
+    seen = run(clock, "fail fast after a large request", node.address, failFastAfter=3)
+    assert seen["result"] == ["not_sent", soon_after(9)]
+
+
 def test_no_call_fails_fast_while_an_open_connection_can_serve_it(clock) -> None:
     class FullNode(Node):
         async def _serve(self, stream):

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 184d72a06ae0accf */
+/* lanyinglog, Apache-2.0, sources 632af291285b69c7 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 184d72a06ae0accf */
+/* lanyinglog, Apache-2.0, sources 632af291285b69c7 */
 
 "use strict";
 var __defProp = Object.defineProperty;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 184d72a06ae0accf */
+/* lanyinglog, Apache-2.0, sources 632af291285b69c7 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -457,8 +457,10 @@ export class Servers {
         if (isRefusal(error)) throw error // it holds for every attempt
         const { code, message, outcome: reported } = error as LanyingError
         if (reported === "unknown") outcome = reported
-        if (!isPermanent(error)) pool.retire(conn, error)
-        else if (kind === Kind.publish && outcome === "unknown" && code !== "wrong_log")
+        if (!isPermanent(error)) {
+          this._leaderPool.retire(conn, error)
+          this._largePool.retire(conn, error)
+        } else if (kind === Kind.publish && outcome === "unknown" && code !== "wrong_log")
           throw outcomeUnknown(`rejected, but an earlier attempt may be stored: ${message}`)
         if (isPermanent(error) || (outcome === "unknown" ? ONCE.includes(header.verb!) : code === "storage_full"))
           throw error
