@@ -18,7 +18,7 @@ CLIENTS_SHARE_MAX = 0.8
 
 
 def edge_findings(edges: Sequence[EdgeRow], nodes: Sequence[NodeReport], now_s: float) -> list[Finding]:
-    """``now_s`` is the time since the epoch."""
+    """Runs all health checks of ``edges``, and returns their findings. ``now_s`` is the time since the epoch."""
     found = [one for edge in edges for one in check_edge(edge)]
     running = [edge for edge in edges if edge.get("version") and edge["state"] != "vanished"]
     found += [*_check_names(running), *_check_versions(running, nodes)]

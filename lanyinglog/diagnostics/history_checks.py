@@ -17,7 +17,7 @@ from lanyinglog.net.address import Address
 
 
 async def check_histories(servers: Servers, reports: Sequence[NodeReport]) -> list[Finding]:
-    """Compares the nodes of ``reports``, which are those of the log of ``servers``."""
+    """Checks that the nodes of ``reports`` have the same entries in the log of ``servers``."""
     copies: dict[str, AskChecksum] = {}
     if len(reports) < 2:
         return []

@@ -28,7 +28,9 @@ SETTLED_S = 60
 
 
 def log_findings(main: Sequence[NodeRow], nodes: Sequence[NodeReport], logs: Sequence[SurveyedLog]) -> list[Finding]:
-    """``main`` are the rows of ``main``, and ``nodes`` their reports."""
+    """Runs the health checks of the logs other than ``main``, and returns their findings. ``main`` are the rows of
+    ``main``, and ``nodes`` their reports.
+    """
     down = {row["node"] for row in main if row["role"] == UNREACHABLE}
     found = [finding for log in logs for finding in of_log(log.name, _check_log(log, down))]
     if logs and all(has_quorum(log.rows) for log in logs):
@@ -109,7 +111,9 @@ def _check_directories(nodes: Sequence[NodeReport]) -> Iterator[Finding]:
 
 
 def check_leaders(logs: Mapping[str, Sequence[NodeRow]]) -> Finding:
-    """Fails if handing one log to another of its voters would spread the leaders more evenly. All have a leader."""
+    """Checks that the logs' leaders are spread evenly: it fails if handing one log to another of its voters would
+    spread them better. All logs must have a leader.
+    """
     leaders = {name: str(leader_of(rows)) for name, rows in logs.items()}
     voters = {name: [row["node"] for row in voting(rows)] for name, rows in logs.items()}
     counts = Counter(dict.fromkeys((node for nodes in voters.values() for node in nodes), 0))

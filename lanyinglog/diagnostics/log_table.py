@@ -20,7 +20,9 @@ from lanyinglog.diagnostics.reports import (
 
 @dataclass(frozen=True, slots=True)
 class SurveyedLog:
-    """``rows`` are as those of `node_table`, with ``log`` and ``restarts``. ``processes`` has each node's entry for the
+    """What a survey has found of one log other than ``main``.
+
+    ``rows`` are as those of `node_table`, with ``log`` and ``restarts``. ``processes`` has each node's entry for the
     log in its ``health``.
     """
 

@@ -27,7 +27,9 @@ _REFUSED = {
 
 
 def mqtt_findings(reports: Sequence[NodeReport]) -> Iterator[tuple[str | None, str, str | None]]:
-    """The node, text and advice of each finding. There is none while the log has no MQTT session."""
+    """Checks the MQTT sessions and ports of the nodes, and yields the node, text and advice of each finding. There is
+    none while the log has no MQTT session.
+    """
     known = {one.node: one.health["mqtt"] for one in reports if one.health.get("mqtt")}
     sessions = max((one["sessions"] for one in known.values()), default=0)
     if not sessions:
@@ -51,7 +53,7 @@ def mqtt_findings(reports: Sequence[NodeReport]) -> Iterator[tuple[str | None, s
 
 
 def merge_refusals(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """The rows of ``mqtt_refusals`` from all processes, newest first.
+    """Merges the rows of ``mqtt_refusals`` from all processes into one for each refusal, newest first.
 
     A client that tries each has one row for all, and so have the clients that fail to sign in under one user name.
     """
@@ -85,7 +87,8 @@ def describe_refusal(row: Mapping[str, Any]) -> str:
 
 
 def refusal_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str | None, bool, str, str]]:
-    """The node, whether it is harmless, text and advice for some of the merged ``rows``.
+    """Yields a finding for the most important of the merged refusals in ``rows``: its node, whether it is harmless, its
+    text and its advice.
 
     Addresses take turns, and so do the clients at each, so that a noisy one hides no other.
     """

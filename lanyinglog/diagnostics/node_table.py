@@ -101,7 +101,9 @@ def silent_row(node: str, client: str | None, why: str) -> NodeRow:
 
 
 def columns(rows: Sequence[Mapping[str, object]]) -> tuple[str, ...]:
-    """`COLUMNS` for a table of ``rows``. If a node has a zone, that is beside its name."""
+    """The columns of the table of ``rows``: `COLUMNS`, with the log first and the zone beside the node's name if any
+    row has them.
+    """
     logs = ("log",) if any("log" in row for row in rows) else ()
     has_zones = any(row.get("zone") for row in rows)
     return (*logs, "node", "zone", *COLUMNS[1:]) if has_zones else (*logs, *COLUMNS)

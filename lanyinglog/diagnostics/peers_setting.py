@@ -11,7 +11,9 @@ class PeersDifference(TypedDict):
 
 
 def peers_difference(listed: set[str], members: set[str]) -> PeersDifference | None:
-    """``listed`` are the names in ``peers``, without those of removed nodes."""
+    """Describes how the setting ``peers`` differs from the log's ``members``, or returns None if it does not.
+    ``listed`` are the names in ``peers``, without those of removed nodes.
+    """
     if missing := ", ".join(sorted(members - listed)):
         why = f"it was started with peers that leave out {missing}, which the log has as members"
         if len(listed) == 1:

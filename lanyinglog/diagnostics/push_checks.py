@@ -52,7 +52,9 @@ def check_pushers(groups: Sequence[GroupRow], *, has_notifications: bool = False
 
 
 def _check_senders(groups: Sequence[GroupRow]) -> Iterator[Finding]:
-    """A provider stays announced when its pusher is gone, as after a restore, and so no other pusher takes its jobs."""
+    """Reports each provider whose jobs wait although no running pusher works on them. A provider stays announced when
+    its pusher is gone, as after a restore, and so no other pusher takes its jobs.
+    """
     topics = [topic for row in groups if row["behind"] and not row["members"] for topic in row["filters"]]
     for name in sorted({topic.split(".")[2] for topic in topics if topic.startswith(SEND_PREFIX)}):
         found = f"no running pusher has the provider {name}, so its notifications wait"
@@ -98,7 +100,9 @@ def check_contacts(providers: Iterable[Row]) -> Iterator[Finding]:
 
 
 def drill_finding() -> Finding:
-    """It replaces the other findings of push, which would all be about what waits."""
+    """The finding that the cluster is a drill. It replaces the other findings of push, which would all be about what
+    waits.
+    """
     found = "this cluster was restored as a drill, so it calls no webhook and wakes no phone"
     return Finding("drill", None, False, found, f"to send what has been waiting: {END_DRILL}")
 
@@ -139,7 +143,10 @@ def check_reports(statuses: Sequence[DeliveryStatus]) -> Iterator[Finding]:
 
 
 def _check_success(provider: DeliveryStatus) -> Finding:
-    """A pusher needs 20 users to judge a provider, and a new installation has fewer."""
+    """Reports how many of the last hour's sends ``provider`` took, and fails if it took none of several.
+
+    A pusher needs 20 users to judge a provider, and a new installation has fewer.
+    """
     sent = provider.counts.get("sent", 0)
     attempts = sent + provider.counts.get("failed", 0) + provider.counts.get("retried", 0)
     found = f"{provider.name} took {sent} of {attempts} sends in the last hour"

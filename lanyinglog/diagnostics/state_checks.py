@@ -27,14 +27,16 @@ AskState = Callable[[int], Awaitable[StateChecksum]]
 
 
 async def check_states(servers: Servers, reports: Sequence[NodeReport]) -> list[Finding]:
-    """Compares the nodes of ``reports``, which are those of the log of ``servers``."""
+    """Checks that the nodes of ``reports`` have the same state, as of one entry, in the log of ``servers``."""
     if len(reports) < 2:
         return []
     return await StateComparison({report.node: partial(_ask_state, servers, report) for report in reports}).run()
 
 
 class StateComparison:
-    """One comparison of ``nodes``. A node that can't take part is named in a note, which is no failure."""
+    """Compares the state of ``nodes`` as of one entry. A node that can't take part is named in a note, which is no
+    failure.
+    """
 
     def __init__(self, nodes: Mapping[str, AskState]) -> None:
         self._nodes = dict(nodes)
@@ -108,7 +110,9 @@ class StateComparison:
 
 
 async def _ask_state(servers: Servers, report: NodeReport, index: int) -> StateChecksum:
-    """Each request has its own connection, because closing that is what ends the node's read."""
+    """Asks the node of ``report`` for the checksums of its state as of the entry ``index``. Each request has its own
+    connection, because closing that is what ends the node's read.
+    """
     if report.address is None:
         raise ConnectionLost("its address is not known")
     result = await ask_at(servers, report.address, "state_checksum", index=index)

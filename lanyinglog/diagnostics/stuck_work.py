@@ -11,7 +11,7 @@ from typing import NamedTuple, TypedDict
 
 
 class StuckRow(TypedDict):
-    """``cause`` is the last warning of the task, if it has logged one."""
+    """A task that has been stuck for ``seconds``. ``cause`` is the last warning of the task, if it has logged one."""
 
     task: str
     seconds: int
@@ -19,7 +19,9 @@ class StuckRow(TypedDict):
 
 
 class WatchedTask(NamedTuple):
-    """``event`` is the warning that it logs when it fails. One without ``advice`` has a finding of its own."""
+    """How long a task may make no progress before it counts as stuck, and what `doctor` then says. ``event`` is the
+    warning that it logs when it fails. One without ``advice`` has a finding of its own.
+    """
 
     limit_s: float
     event: str = ""

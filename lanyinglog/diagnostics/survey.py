@@ -37,7 +37,9 @@ Question = Callable[[Servers, Multiplexer], Awaitable[NodeReport]]
 
 @dataclass(frozen=True, slots=True)
 class ClusterSurvey:
-    """``reports`` are those of the nodes of ``main``, and ``silent`` has the reason for each address that gave none.
+    """What the nodes, their other logs and the edges of a cluster have reported.
+
+    ``reports`` are those of the nodes of ``main``, and ``silent`` has the reason for each address that gave none.
 
     ``through_edge`` means that only edges were reached. They reveal no node's address, so there are no reports.
     """
@@ -57,9 +59,11 @@ async def survey(
     only: str | None = None,
     is_brief: bool = False,
 ) -> ClusterSurvey:
-    """Takes ``timeout`` at most for the nodes, and again for their other logs. `Unavailable` if no node answers.
+    """Asks all nodes for their state, and then the processes of their other logs. Raises `Unavailable` if no node
+    answers.
 
-    ``only`` names the one other log that is asked. ``is_brief`` is that of `ask_each`.
+    It takes ``timeout`` at most for the nodes, and again for their other logs. ``only`` names the one other log that is
+    asked. ``is_brief`` is that of `ask_each`.
     """
 
     async def with_edges(servers: Servers, link: Multiplexer) -> tuple[NodeReport, list[dict[str, Any]]]:
@@ -104,7 +108,7 @@ def all_rows(main: Sequence[NodeRow], found: ClusterSurvey) -> list[NodeRow | Ed
 
 
 def rows_by_log(rows: Iterable[NodeRow | EdgeRow]) -> dict[str, list[NodeRow]]:
-    """The reverse of `all_rows`, without the edges."""
+    """Groups the nodes' ``rows`` from `all_rows` by their log, and leaves out the edges."""
     logs: dict[str, list[NodeRow]] = {}
     for row in (cast(NodeRow, one) for one in rows if one["role"] != EDGE_ROLE):
         logs.setdefault(row.get("log", MAIN), []).append(row)

@@ -19,7 +19,9 @@ _NEVER_FULL = ("producers",)
 
 
 def check_usage(limits: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
-    """Evaluates the result of the operation ``usage``."""
+    """Reports the users who hold much of a shared limit, and the limits that are nearly used up. ``limits`` are the
+    result of the operation ``usage``.
+    """
     for limit in limits:
         unit, used, most = limit["limit"], limit["used"], limit["max"]
         percent_max = FLEET_PERCENT_MAX if unit in _OF_FLEETS else HELD_PERCENT_MAX

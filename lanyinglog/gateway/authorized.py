@@ -24,7 +24,7 @@ from lanyinglog.wire.audit import CALLER
 
 
 async def while_authorized(request: Request, route: Route) -> Response | None:
-    """Runs the route's handler, and returns its response.
+    """Runs the route's handler for as long as the user has the rights for it, and returns its response.
 
     ``request`` comes with the rights of its token. The user's rooms are added to them here.
     """
@@ -64,7 +64,7 @@ class _AuthorizedRequest:
         raise request.ended or Busy(self._reason.message)  # a 401 would make applications sign their users out
 
     async def _attempt_with_newest_rights(self) -> Response | None:
-        """Repeats a forbidden request if its key has just been given other rights."""
+        """Runs the handler, and repeats a forbidden request once if its key has just been given other rights."""
         request = self._request
         refused_rights = request.rights
         try:
@@ -137,7 +137,9 @@ class _AuthorizedRequest:
         self._request.scope.cancel()
 
     def _rights_changed(self, reason: LanyingError) -> None:
-        """The callback of `Authenticator.watch`. It gives the request the rights that its token has now, or none."""
+        """Gives the request the rights that its token has now, or none, and cancels it if it is a read or may be
+        cancelled. It is the callback of `Authenticator.watch`.
+        """
         request = self._request
         # A cancelled publish would have an unknown outcome (P7), so it continues with the remaining rights.
         if self._route.method == "GET" or self._route.is_cancellable:

@@ -19,7 +19,9 @@ log = structlog.get_logger()
 
 
 class DrillGate:
-    """Nothing passes until the leader has said that there is no drill. While it does not answer, nothing changes."""
+    """Runs components only while the cluster is no drill. Nothing passes until the leader has said that there is no
+    drill. While it does not answer, nothing changes.
+    """
 
     def __init__(self, client: Client) -> None:
         self._table = client.table(SETUP_TABLE)
@@ -27,7 +29,9 @@ class DrillGate:
         self._changed = trio.lowlevel.ParkingLot()
 
     async def follow(self) -> None:
-        """Runs for ever, because the cluster at these addresses may be replaced by a restored one."""
+        """Asks the leader each second whether the cluster is a drill. It runs for ever, because the cluster at these
+        addresses may be replaced by a restored one.
+        """
         while True:
             is_drill = await self._table.get(DRILL_KEY, linearizable=True) is not None
             if is_drill != self._is_drill:

@@ -26,7 +26,9 @@ def retry_tick(provider: str, **position: object) -> PushMessage:
 
 
 def release_tick(provider: str, due: float) -> PushMessage:
-    """Fires only the provider's timers for the time ``due``, however far ahead that is."""
+    """Returns the tick that makes the clock fire only the provider's timers for the time ``due``, however far ahead
+    that is.
+    """
     return retry_tick(provider, after=key_before(due), last=due + 1)
 
 
@@ -35,7 +37,9 @@ def is_retry_tick(tick: Job) -> bool:
 
 
 async def fire_retries(client: Client, tick: Job, changes: Changes) -> None:
-    """Timers that are set after the first tick stay, or a job that fails again would be fired again."""
+    """Fires early the retry timers of the provider that ``tick`` names, for one page, and adds the tick for the next
+    page. Timers that are set after the first tick stay, or a job that fails again would be fired again.
+    """
     try:
         fields = parse_object(tick.payload)
         provider, after = text(fields["retry"]), optional_text(fields.get("after"))

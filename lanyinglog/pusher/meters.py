@@ -69,7 +69,9 @@ class Meter:
         self._changed(self)
 
     def forget_answers(self) -> None:
-        """After a change of settings, they would describe a fault that may be gone."""
+        """Drops the recorded answers of the receiver. After a change of settings, they would describe a fault that may
+        be gone.
+        """
         if self.report.answers:
             self.report.answers = []
             self._changed(self)
@@ -116,7 +118,9 @@ class Meters:
             self._changed.pop(meter, None)
 
     async def working_providers(self, client: Client) -> set[str]:
-        """Those at which broadcasts proceed, in any pusher. The report of another one may be `REPORT_S` old."""
+        """The names of the providers at which broadcasts proceed, in any pusher. The report of another one may be
+        `REPORT_S` old.
+        """
         rows = client.table(STATUS_TABLE).scan(report_prefix("provider"))
         reports = [*[PusherReport.decode(row.value) async for row in rows], *(meter.report for meter in self)]
         return {one.name for one in reports if one and one.working_until > self._now() - 2 * REPORT_S}

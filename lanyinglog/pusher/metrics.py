@@ -85,7 +85,9 @@ async def serve_metrics(
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serves one request on each connection, until cancelled. Raises `ConfigError` if it can't listen."""
+    """Serves ``/metrics``, ``/live`` and ``/ready`` at ``address`` until cancelled, one request on each connection.
+    Raises `ConfigError` if it can't listen.
+    """
     listeners = await open_listeners("metrics_listen" if tls is None else "metrics_tls_listen", address)
 
     async def metrics() -> Response:

@@ -20,7 +20,9 @@ QUIET_S = 1.0
 
 
 class UrgentFirst:
-    """Steps overlap: the planner has one notification while a sender has another. So each names its ``worker``."""
+    """Tracks the urgent steps that are in progress, so that bulk work can give way to them. Steps overlap: the planner
+    has one notification while a sender has another. So each names its ``worker``.
+    """
 
     def __init__(self) -> None:
         self._steps: dict[str, float] = {}

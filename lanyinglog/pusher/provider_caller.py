@@ -32,7 +32,7 @@ _numbers = itertools.count()
 
 
 class ProviderCaller:
-    """Tasks may share it. ``now`` gives Unix time.
+    """Makes one provider's requests, with its logins and renewals. Tasks may share it. ``now`` gives Unix time.
 
     It shares no connection with another caller, because Apple binds each to the key of its first request.
     """
@@ -53,7 +53,8 @@ class ProviderCaller:
     async def send(
         self, content: PushContent, devices: Sequence[Recipient], lane: str = ProviderQueue.URGENT
     ) -> Sequence[SendResult]:
-        """One result for each device, and none of them is `Verdict.RENEW`. It raises no `Exception`.
+        """Sends ``content`` to ``devices``, and returns one result for each, none of which is `Verdict.RENEW`. It
+        raises no `Exception`.
 
         Each ``lane`` has its own connections.
         """
@@ -129,7 +130,9 @@ class ProviderCaller:
         return await self._http.request(request, lane=self._lanes + lane, proxy=self._proxy, kept_s=KEPT_S)
 
     async def _log_in(self) -> SendResult | None:
-        """Logs in if the provider asks for it. Tasks that come meanwhile share the outcome."""
+        """Logs in if the provider asks for it, and returns the result of a failure, or else None. Tasks that come
+        meanwhile share the outcome.
+        """
         if self._login_ended is not None:
             await self._login_ended.wait()
             return self._login_failure

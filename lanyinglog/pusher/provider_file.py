@@ -30,9 +30,10 @@ RATE_MAX = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class ProviderEntry:
-    """``rate`` overrides the provider's own. ``replaces`` is the public Web Push key that this one may supersede.
+    """One provider's entry in ``providers.json``.
 
-    ``kind`` is that of a provider whose name is not its kind. ``proxy`` is the URL of a `ForwardProxy`.
+    ``rate`` overrides the provider's own. ``replaces`` is the public Web Push key that this one may supersede. ``kind``
+    is that of a provider whose name is not its kind. ``proxy`` is the URL of a `ForwardProxy`.
     """
 
     settings: Mapping[str, Any] = field(repr=False)
@@ -51,7 +52,9 @@ class ProviderEntry:
 
 
 def read_providers(directory: Path) -> dict[str, ProviderEntry]:
-    """The entries by name; none if there is no file. `ConfigError`."""
+    """Reads the entries of ``providers.json`` in ``directory`` by name, or none if there is no file. Raises
+    `ConfigError`.
+    """
     file = directory / FILE_NAME
     if not os.path.lexists(file):
         return {}

@@ -23,7 +23,9 @@ TTL_S = 300
 def trial_content(
     name: str, kind: str, vendor: Mapping[str, str], template: Template | None, args: Mapping[str, str]
 ) -> PushContent:
-    """A fixed text, or ``template`` in its default language. Raises `BadRequest` if that lacks an argument."""
+    """Builds the content of a test notification: a fixed text, or ``template`` in its default language. Raises
+    `BadRequest` if that lacks an argument.
+    """
     id, body = notification_id(time.time_ns()), f"The provider {name} works."
     content = PushContent(id, "Test from lanyinglog", time.time() + TTL_S, body, vendor=vendor)
     if template is None:
@@ -44,7 +46,9 @@ def send_trial(
     content: PushContent,
     proxy: str | None = None,
 ) -> list[SendResult]:
-    """The result for each of ``devices``. It connects only where the pusher with ``settings`` may."""
+    """Sends ``content`` straight to each of ``devices``, and returns their results. It connects only where the pusher
+    with ``settings`` may.
+    """
     if provider.needs_template and content.template_id is None:
         raise ConfigError(
             f"{name} sends only its vendor's templates: give --template, with one that has its --vendor-id"

@@ -111,7 +111,9 @@ class ProviderSupervisor:
             await trio.sleep(FILE_CHECK_S)
 
     async def _load(self, directory: Path) -> None:
-        """Reads the file. What is wrong in it becomes a problem, and the settings from before stay in use."""
+        """Reads ``providers.json``, and creates the providers that have changed. What is wrong in it becomes a problem,
+        and the settings from before stay in use.
+        """
         flaws: list[str] = []
         try:
             entries = await trio.to_thread.run_sync(read_providers, directory)
@@ -165,7 +167,9 @@ class ProviderSupervisor:
             await self._context.client.publish_batch([retry_tick(name) for name in changed])
 
     async def _share_kinds(self, announced: Mapping[str, Mapping[str, Any]]) -> None:
-        """Reads the kinds of names. It adds its own, except for a name that another pusher has as its own kind."""
+        """Reads the kinds of providers' names from the log, and stores this pusher's own there, except for a name that
+        another pusher has as its own kind.
+        """
         self._kinds = await read_kinds(self._context.client)
         for name, entry in self._entries.items():
             is_free = name not in self._kinds and announced.get(name, {"removed": True}).get("removed")
@@ -174,7 +178,9 @@ class ProviderSupervisor:
                 self._kinds[name] = entry.kind
 
     def _has_changed(self, name: str, row: Mapping[str, Any] | None) -> bool:
-        """Whether its jobs were last tried with other settings: here, or as announced in ``row`` before this start."""
+        """Whether the jobs of the provider ``name`` were last tried with other settings: here, or as announced in
+        ``row`` before this start.
+        """
         before = self._running[name].sender.fingerprint if name in self._running else row and row.get(FINGERPRINT, "")
         return before not in (None, self._entries[name].fingerprint)
 
@@ -186,7 +192,9 @@ class ProviderSupervisor:
             self._meter.set_problem("invalid", flaws[0])
 
     def _announce(self, name: str, provider: Provider, row: Mapping[str, Any], news: _Rows, *, is_news: bool) -> bool:
-        """Adds its row to ``news`` if need be. Returns false if it has another public key, which browsers rely on."""
+        """Adds the provider's announcement to ``news`` if it has to be written. Returns False if ``row`` has another
+        public key, which browsers rely on.
+        """
         facts = provider.describe() | {FINGERPRINT: self._entries[name].fingerprint}
         is_own = row.get("source") == self._source
         if not is_own and row.get("public_key") not in (None, facts.get("public_key"), self._entries[name].replaces):
@@ -252,7 +260,9 @@ class ProviderSupervisor:
                     batch.put(SETUP_TABLE, provider_key(name), compact_json({**fields, "source": self._source}))
 
     def _missing(self, name: str, *, is_retired: bool) -> Provider:
-        """The one in use, if it is right: a new one would end the backoff."""
+        """Returns the stand-in for a provider that no pusher has. The one in use is kept if it is right, because a new
+        one would end the backoff.
+        """
         current = self._running[name].sender.caller.provider if name in self._running else None
         if isinstance(current, _MissingProvider) and current.settings["retired"] == is_retired:
             return current

@@ -35,7 +35,9 @@ class QuotaHolds:
         self._spent.clear()
 
     def holding(self, content: PushContent) -> SendResult | None:
-        """The answer that a request would get."""
+        """Returns the refusal that a request for ``content`` would get because its quota is spent, or None if no quota
+        holds it.
+        """
         quota = self._spent.get(_scope_of(content)) if self._spent else None
         if quota is None or quota.vendor != content.vendor or quota.until <= self._context.now():
             return None
@@ -54,7 +56,9 @@ class QuotaHolds:
             changes.put(STATUS_TABLE, quota.key, quota.to_json())
 
     async def refresh(self, kind: str, *, has_new_settings: bool = False) -> None:
-        """Reads the rows. It ends the holds whose category or provider has other settings than when it was refused."""
+        """Reads the provider's spent quotas from the log again. It ends the holds whose category or provider has other
+        settings than when it was refused.
+        """
         client = self._context.client
         rows = [row async for row in client.table(STATUS_TABLE).scan(quota_prefix(self._provider), linearizable=True)]
         quotas = spent_quotas(rows, self._context.now())

@@ -14,7 +14,9 @@ from lanyinglog.tasks.racing import gather
 
 
 async def read_rows(client: Client, keys: RowKeys, *, linearizable: bool = False, min_seq: int = 0) -> RowsByTable:
-    """The rows ``keys``. The arguments are those of `Table.get_many`. Profiles lack the suspensions that have ended."""
+    """Reads the rows ``keys`` of several tables at once. The other arguments are those of `Table.get_many`. Profiles
+    lack the suspensions that have ended.
+    """
     if linearizable:
         min_seq = max(min_seq, await client.newest_seq())
     tables = [table for table in keys if keys[table]]

@@ -43,9 +43,11 @@ async def work_in_transactions(
     credit: int = CREDIT,
     option: str = "",
 ) -> None:
-    """Works in ``group`` until cancelled. It has its own connections, so that no other component's reads delay it.
+    """Takes batches of jobs from ``group`` until cancelled, and commits the changes that ``plan`` makes together with
+    their acks.
 
-    ``option`` goes into the worker's id, where `doctor` finds it.
+    It has its own connections, so that no other component's reads delay it. ``option`` goes into the worker's id, where
+    `doctor` finds it.
     """
     await context.wait_until_used(filters, group=group)
     meter = context.meter("component", component)
@@ -75,7 +77,9 @@ def _with_option(jobs: Jobs, option: str) -> Jobs:
 
 
 async def _commit(jobs: Jobs, batch: Sequence[Job], changes: Changes) -> bool:
-    """Returns whether the changes are known to be committed."""
+    """Commits ``changes`` in one transaction with the acks of ``batch``. Returns whether they are known to be
+    committed.
+    """
     if any(job.lost for job in batch):
         return False
     async with jobs.transaction(*batch) as transaction:

@@ -83,7 +83,9 @@ Log = tuple[LogReport, GroupListing]
 
 
 class ClusterOverview(TypedDict):
-    """The body of ``GET /v1/cluster``. A part that has failed is empty, and a finding names it."""
+    """The cluster's state for the dashboard, which is the body of ``GET /v1/cluster``. A part that has failed is empty,
+    and a finding names it.
+    """
 
     node: str
     cluster: str | None
@@ -105,7 +107,8 @@ class ClusterOverview(TypedDict):
 
 
 class Overview:
-    """The cached overview. ``tls`` is the node's own, whose certificate it presents to the other nodes.
+    """Collects and caches the cluster's overview for the dashboard. ``tls`` is the node's own, whose certificate it
+    presents to the other nodes.
 
     ``edge`` is the name of this process, if it belongs to an edge.
     """
@@ -124,7 +127,7 @@ class Overview:
         """Whether the leader has listed a group of a pusher, for the newest overview."""
 
     async def newest(self) -> ClusterOverview:
-        """The current overview (docs/http-api.md)."""
+        """Returns the cluster's overview (docs/http-api.md), and collects it again if the cached one is too old."""
         async with self._collecting:
             if self._cached is None or trio.current_time() - self._collected_at >= CACHE_S * self._cached_for:
                 self._cached = await self._collect()
@@ -322,7 +325,10 @@ def _groups_of_all(leaders: Mapping[str, Log]) -> GroupListing:
 
 
 def _attention(group: GroupRow) -> tuple[bool, bool, int, int, bool]:
-    """Sorts by the lag's order of magnitude, so that rows don't keep swapping. End users' groups come last."""
+    """The sort key that puts first the groups which may need attention: stuck ones, then by dead letters and lag.
+
+    Only the lag's order of magnitude counts, so that rows don't keep swapping. End users' groups come last.
+    """
     is_well = "stuck" not in group
     return "end_user" in group, is_well, -group["letters"], -len(str(group["behind"])), not group["behind"]
 

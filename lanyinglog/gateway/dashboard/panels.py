@@ -14,7 +14,10 @@ log = structlog.get_logger()
 
 @contextmanager
 def panel(subject: str, findings: list[Finding]) -> Iterator[None]:
-    """Ends the block at an exception. Its text is only logged, because it may hold what a watcher must not see."""
+    """Catches an exception in the block, logs it, and adds a failed finding about ``subject`` to ``findings``.
+
+    The exception's text is only logged, because it may hold what a watcher must not see.
+    """
     try:
         yield
     except Exception as error:

@@ -30,7 +30,9 @@ class PushOverview:
         self._collected_at = float("-inf")
 
     async def newest(self) -> Mapping[str, Any]:
-        """Raises `NoLeader` if it can't be collected in time."""
+        """Returns the state of providers and webhooks, from a short-lived cache. Raises `NoLeader` if it can't be
+        collected in time.
+        """
         with trio.move_on_after(COLLECT_S_MAX):
             async with self._collecting:
                 if trio.current_time() - self._collected_at >= CACHE_S:
@@ -40,7 +42,7 @@ class PushOverview:
         raise NoLeader(f"the leader has not reported the state of push within {COLLECT_S_MAX:g} s")
 
     async def findings(self) -> list[dict[str, Any]]:
-        """Those of `doctor` for webhooks, providers and the pushers' components."""
+        """The findings of `doctor` for webhooks, providers and the pushers' components, as JSON."""
         found: list[Finding] = []
         with panel("the state of push", found):
             try:
@@ -76,7 +78,7 @@ class PushOverview:
 
 
 def new_push_overview(context: Context) -> PushOverview:
-    """For `Context.shared`."""
+    """Creates the process's `PushOverview`. Pass this function to `Context.shared`."""
     return PushOverview(context.client)
 
 

@@ -61,7 +61,10 @@ async def _do(request: Request) -> Response:
 
 
 async def _response(request: Request, result: dict[str, Any]) -> Response:
-    """Filters and encodes in a thread, so that a long list does not block the event loop."""
+    """Returns the JSON response with the part of an operation's ``result`` that the caller may see.
+
+    It filters and encodes in a thread, so that a long list does not block the event loop.
+    """
     rights, verb = request.rights, request.values[_OPERATION.name]
     return await trio.to_thread.run_sync(lambda: as_json(authorize.seen_by(rights, verb, result)), limiter=DECODERS)
 

@@ -268,7 +268,9 @@ def _encode(runs: tuple[DeliveredRun, ...], log: str, group: str, mark: int, mor
 
 
 def _name(log: str, group: str, seq: int, mark: int) -> str:
-    """The delivery id. Its checksum detects ids of other groups, and truncated or invented ones."""
+    """Builds the id of a delivery from its log, seq and mark. Its checksum detects ids of other groups, and truncated
+    or invented ones.
+    """
     prefix = "" if log == MAIN else f"{log}:"
     return f"{prefix}{seq}-{mark}-{crc32c(f'{prefix}{group} {seq} {mark}'.encode()):08x}"
 

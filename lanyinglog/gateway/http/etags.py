@@ -35,7 +35,7 @@ class Version(NamedTuple):
         return f'"{self.seq}"' if self.era is None else f'"{self.seq}@{self.era:08x}"'
 
     def is_put(self, seq: int, lineage: Lineage) -> bool:
-        """Whether it is the put that has ``seq`` in the log with ``lineage``."""
+        """Whether this version names the put that has ``seq`` in the log with ``lineage``."""
         return self.seq == seq and (self.era is None or seq <= shared_through((Era(self.era, 1),), lineage))
 
 
@@ -49,7 +49,9 @@ def parse_etag(text: str) -> Version | None:
 
 @dataclass(frozen=True, slots=True)
 class Tags:
-    """The value of a header. ``versions`` is None for ``*``, and leaves out the tags that can match no row."""
+    """The entity tags in an ``If-Match`` or ``If-None-Match`` header. ``versions`` is None for ``*``, and leaves out
+    the tags that can match no row.
+    """
 
     versions: Sequence[Version] | None
 
@@ -58,12 +60,12 @@ class Tags:
 
 
 def parse_if_match(text: str) -> Tags:
-    """The comparison is strong, so a weak tag matches nothing (13.1.1)."""
+    """Parses an ``If-Match`` header. The comparison is strong, so a weak tag matches nothing (13.1.1)."""
     return _parse("If-Match", text, takes_weak=False)
 
 
 def parse_if_none_match(text: str) -> Tags:
-    """The comparison is weak (13.1.2)."""
+    """Parses an ``If-None-Match`` header. The comparison is weak (13.1.2)."""
     return _parse("If-None-Match", text, takes_weak=True)
 
 
@@ -78,7 +80,7 @@ def _parse(name: str, text: str, *, takes_weak: bool) -> Tags:
 
 @dataclass(frozen=True, slots=True)
 class ConditionalHeaders:
-    """Those of one write. None is an absent header."""
+    """The ``If-Match`` and ``If-None-Match`` headers of one write. None is an absent header."""
 
     if_match: Tags | None
     if_none_match: Tags | None
@@ -89,7 +91,7 @@ class ConditionalHeaders:
 
     @property
     def only_version(self) -> Version | None:
-        """The one version that they allow, if it is known without reading the row."""
+        """The one version of the row that these headers allow, if it is known without reading the row."""
         if self.if_match is None:
             return Version(0) if self.if_none_match == Tags(None) else None
         versions = self.if_match.versions or ()

@@ -65,7 +65,9 @@ class Exchange:
 
     @property
     def connection(self) -> h11.Connection:
-        """h11 in the state that this exchange has reached. It does all further parsing."""
+        """The h11 connection for this exchange, created on first use in the state that it has reached. It does all
+        further parsing.
+        """
         if self._h11 is None:
             self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
             if self._at:

@@ -13,7 +13,9 @@ _WEIGHT = re.compile(r";\s*q=([01](?:\.[0-9]*)?|\.[0-9]+)\s*(?:;|$)")
 
 
 def combined(lines: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
-    """Header name -> value, with repeated lines joined into a list (5.3). Raises `BadRequest` if they conflict."""
+    """Returns a request's headers by name, with repeated lines joined into a list (5.3). Raises `BadRequest` if they
+    conflict.
+    """
     headers: dict[str, str] = {}
     for raw_name, raw_value in lines:
         name, value = raw_name.decode("ascii"), raw_value.decode("latin-1")

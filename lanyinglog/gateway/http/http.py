@@ -36,7 +36,9 @@ _FIELD_NAME = re.compile(r"""b['"]([A-Za-z][A-Za-z0-9-]{0,39}):""")
 
 
 def explained(error: h11.RemoteProtocolError) -> Refused:
-    """Converts ``error`` without leaking secrets: h11 quotes the whole invalid line, even ``Authorization``."""
+    """Converts h11's ``error`` into a refusal that says what is wrong, without leaking secrets: h11 quotes the whole
+    invalid line, even ``Authorization``.
+    """
     status, (kind, _, quoted) = HTTPStatus(error.error_status_hint), str(error).partition(": ")
     if kind == "illegal request line":
         return Refused(status, _request_line_flaw(quoted))
@@ -137,7 +139,7 @@ def response_head(status: int, headers: Sequence[tuple[str, str]]) -> h11.Respon
 
 
 def encoded(response: Response, *, with_body: bool, keeps_alive: bool) -> bytes:
-    """A whole response. It needs no framing, and so saves the cost of h11's state machine."""
+    """Encodes a whole ``response`` as bytes. It needs no framing, and so saves the cost of h11's state machine."""
     headers = [*([] if keeps_alive else [("connection", "close")]), *response.headers]
     if response.status != HTTPStatus.NO_CONTENT:
         headers.append(("content-type", response.content_type))
@@ -151,7 +153,9 @@ def encoded(response: Response, *, with_body: bool, keeps_alive: bool) -> bytes:
 
 
 def _with_common(headers: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Without Cache-Control a cache may guess a freshness lifetime (RFC 9111, 4.2.2), and serve old messages as the
+    """Returns ``headers`` with ``Date`` added, and ``Cache-Control: no-store`` unless they have that header.
+
+    Without Cache-Control a cache may guess a freshness lifetime (RFC 9111, 4.2.2), and serve old messages as the
     newest.
     """
     no_store = [] if "cache-control" in dict(headers) else [("cache-control", "no-store")]
@@ -164,7 +168,9 @@ def _date(second: int) -> str:
 
 
 def write_at_once(socket: Socket, data: bytes) -> bytes:
-    """Returns what is left of ``data`` for `send_in_pieces`. The kernel takes most responses whole."""
+    """Writes as much of ``data`` as ``socket`` takes without waiting, and returns the rest for `send_in_pieces`. The
+    kernel takes most responses whole.
+    """
     try:
         return data[write(socket.fileno(), data[:PIECE_BYTES]) :]
     except OSError:

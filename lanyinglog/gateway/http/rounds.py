@@ -26,7 +26,7 @@ RESPONSE_BYTES_MAX = 16 << 10
 
 @dataclass(slots=True, eq=False)
 class Turn:
-    """The way of a connection from a response to its next request."""
+    """A connection's state in `Rounds`, from writing a response to reading and admitting its next request."""
 
     socket: Socket
     network: str
@@ -46,7 +46,9 @@ class Turn:
 
 
 class Rounds:
-    """It needs ``epoll``. The caller runs `run`, and ``admit`` must have each turn that it gets decided."""
+    """Writes the responses of busy connections, and reads their next requests, many at a time. It needs ``epoll``. The
+    caller runs `run`, and ``admit`` must have each turn that it gets decided.
+    """
 
     def __init__(self, admit: Callable[[Turn], None]) -> None:
         self._admit = admit

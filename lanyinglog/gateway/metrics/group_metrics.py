@@ -12,7 +12,9 @@ from lanyinglog.process.metrics import Rendered, counters, gauge, gauges, render
 
 
 async def render_groups(census: Census | None, **labels: str) -> Rendered:
-    """Renders one metric in each pass of the event loop, because 1,000 series take about 10 ms."""
+    """Renders the metrics of the consumer groups in ``census``, one in each pass of the event loop, because 1,000
+    series take about 10 ms.
+    """
     rendered: dict[str, bytes] = {}
     for metric in () if census is None else _metrics(census):
         rendered |= render([metric], **labels)

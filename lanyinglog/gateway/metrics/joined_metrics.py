@@ -11,7 +11,9 @@ from lanyinglog.process.metrics import Rendered
 
 
 def joined(processes: Iterable[Rendered]) -> Response:
-    """The format wants all series of a metric together, below one pair of ``# HELP`` and ``# TYPE`` lines."""
+    """Joins the rendered metrics of several processes into one response for Prometheus. The format wants all series of
+    a metric together, below one pair of ``# HELP`` and ``# TYPE`` lines.
+    """
     texts_by_name: dict[str, list[bytes]] = {}
     for rendered in processes:
         for name, text in rendered.items():

@@ -84,7 +84,9 @@ def routes(
 
 
 def answers(read: Callable[[], Figures], ask_groups: AskGroups = _no_groups) -> ChildHandlers:
-    """What the process of another log answers its node, which serves the metrics port."""
+    """Returns the handlers with which the process of another log gives its metrics and readiness to its node, which
+    serves the metrics port.
+    """
 
     async def metrics() -> Rendered:
         figures = read()

@@ -26,7 +26,9 @@ log = structlog.get_logger()
 
 
 async def page_at(pages: Pages, method: str, path: str, query: str) -> Response:
-    """It ignores unknown query parameters, which scrapers and probes may add."""
+    """Returns the response of the handler in ``pages`` for ``path``, or a 404 or 405. It ignores unknown query
+    parameters, which scrapers and probes may add.
+    """
     if method not in ("GET", "HEAD"):
         return Response(405, b"GET and HEAD only\n", headers=[("allow", "GET, HEAD")])
     page = pages.get(f"{path}?{query}") or pages.get(path)
@@ -34,7 +36,7 @@ async def page_at(pages: Pages, method: str, path: str, query: str) -> Response:
 
 
 async def serve_pages(listeners: Sequence[trio.SocketListener], pages: Pages) -> None:
-    """Serves one request on each connection, until cancelled."""
+    """Serves ``pages`` over plain HTTP, one request on each connection, until cancelled."""
     slots = trio.CapacityLimiter(CONNECTIONS_MAX)
 
     async def serve(stream: trio.SocketStream) -> None:
@@ -49,7 +51,7 @@ async def serve_pages(listeners: Sequence[trio.SocketListener], pages: Pages) ->
 
 
 async def serve_tls_pages(listeners: Sequence[trio.SocketListener], pages: Pages, tls: Tls) -> None:
-    """Like `serve_pages`, for clients with a certificate of the cluster's CA.
+    """Serves ``pages`` over TLS to clients with a certificate of the cluster's CA, until cancelled.
 
     Anybody may connect to this port. So at the limit the oldest handshake is ended, and a scraper is not locked out.
     """

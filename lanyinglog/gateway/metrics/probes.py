@@ -24,8 +24,9 @@ def ready(replica: ReplicaStatus, role: str | None = None) -> Response:
 
 
 def why_not_ready(replica: ReplicaStatus, role: str | None = None) -> str | None:
-    """Ready if the node knows a leader, is a member, has caught up, and its disk works. With the ``role`` follower, a
-    leader reports not ready as long as it knows a peer that is.
+    """Returns why the node is not ready, or None if it knows a leader, is a member, has caught up, and its disk works.
+
+    With the ``role`` follower, a leader reports not ready as long as it knows a peer that is.
     """
     why = replica.catch_up
     if replica.disk_stalled:

@@ -50,7 +50,7 @@ _HEADERS = {"type": ["object", "null"], "additionalProperties": TEXT}
 
 
 def _message(required: Mapping[str, Any], *, takes_json: bool = False, **optional: Any) -> dict[str, Any]:
-    """A message has a payload and maybe a key, each either as text or in base64."""
+    """Builds the JSON schema of a message, which has a payload and maybe a key, each either as text or in base64."""
     fields = {"key": _TEXT_OR_NONE, "key_b64": _BASE64, "payload": _TEXT_OR_NONE, "payload_b64": _BASE64}
     content: Mapping[str, Any] = TEXT
     if takes_json:
@@ -62,8 +62,10 @@ def _message(required: Mapping[str, Any], *, takes_json: bool = False, **optiona
 
 
 def _exactly_one(*forms: Mapping[str, Any]) -> dict[str, Any]:
-    """A rule for an object's fields. Negating it twice changes nothing for validators, and hides it from generators:
-    they would drop the object's other properties, or require the fields of all forms at once.
+    """Builds the schema rule that an object's fields match exactly one of ``forms``.
+
+    Negating it twice changes nothing for validators, and hides it from generators: they would drop the object's other
+    properties, or require the fields of all forms at once.
     """
     return {"not": {"not": {"oneOf": list(forms)}}}
 

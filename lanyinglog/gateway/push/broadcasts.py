@@ -48,7 +48,9 @@ _COUNT = number("count", "Maximum number to return.", least=1, most=PAGE_ROWS_MA
 
 
 async def _operator(request: Request) -> Client:
-    """Call it after reading the body, too: the right may have ended meanwhile."""
+    """Checks that the caller is an operator, and returns the process's own client. Call it after reading the body, too:
+    the right may have ended meanwhile.
+    """
     if request.ended is not None:
         raise request.ended
     Rule.OPERATOR.check(request.rights)
@@ -56,7 +58,9 @@ async def _operator(request: Request) -> Client:
 
 
 async def _campaigner(request: Request, *, or_watch: bool = False) -> Client:
-    """As `_operator`, for what the console does."""
+    """Checks that the caller may run campaigns, or with ``or_watch`` watch, and returns the process's own client. Call
+    it after reading the body, too.
+    """
     if request.ended is not None:
         raise request.ended
     request.rights.check_campaigns(or_watch=or_watch)

@@ -66,7 +66,9 @@ async def _inbox(request: Request) -> Response | None:
 
 
 async def _portions(request: Request, user: str) -> AsyncGenerator[bytes, None]:
-    """Each portion is read only after the previous one is sent."""
+    """Yields the server-sent events of a user's inbox: first what is unread, and then each change. Each portion is read
+    only after the previous one is sent.
+    """
     from lanyinglog.gateway.push.inbox_watch import InboxWatch  # most nodes never need it
 
     with closing(InboxWatch(request, user)) as watch:

@@ -37,7 +37,9 @@ class InboxChanges(NamedTuple):
 
 
 class InboxWatch:
-    """Create it, read the inbox, and pass that to `begin`, so that nothing falls between them. `close` it at last."""
+    """Follows the new and the no longer unread entries of one user's inbox. Create it, read the inbox, and pass that to
+    `begin`, so that nothing falls between them. `close` it at last.
+    """
 
     def __init__(self, request: Request, user: str) -> None:
         self._log, self._user = LocalLog(request), user
@@ -50,14 +52,18 @@ class InboxWatch:
         self._unread: dict[str, str | None] = {}
 
     def begin(self, unread: Mapping[str, str | None], known: Collection[str]) -> None:
-        """``unread`` has the collapse key of each id. The ids ``known`` were in the read, and are not added again."""
+        """Sets the entries that were unread when the inbox was read. ``unread`` has the collapse key of each id. The
+        ids ``known`` were in the read, and are not added again.
+        """
         self._unread, self._known = dict(unread), known
 
     def close(self) -> None:
         self._unwatch_index()
 
     async def next_changes(self, within_s: float) -> InboxChanges:
-        """Waits for at most ``within_s``. It may return early without a change."""
+        """Returns the next changes of the inbox, after waiting for at most ``within_s``. It may return early without a
+        change.
+        """
         if self._index is None and self._unread and (read := await self._remove_read()):
             return InboxChanges([], read)
         if self._index is not None or not self._unread:

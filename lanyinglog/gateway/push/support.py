@@ -53,7 +53,9 @@ async def _user(request: Request) -> Response:
 
 
 async def _explain_recent(request: Request, user: str, zone: str | None) -> list[Explanation]:
-    """The latest decisions on ``user``, oldest first. A user who got nothing has no id to ask about."""
+    """Explains each of the latest notifications of ``user``, oldest first. A user who got nothing has no id to ask
+    about.
+    """
     from lanyinglog.client.push.broadcasts import steps_after_release
     from lanyinglog.client.push.steps import read_steps  # most nodes never need it
     from lanyinglog.push.notifications.explanations import Explanation

@@ -30,7 +30,7 @@ _NAME = Parameter(
 
 
 class UnknownTemplate(Refused):
-    """The code tells it from the 404 of a wrong URL."""
+    """There is no template with this name. The code tells it from the 404 of a wrong URL."""
 
     code = "unknown_template"
     advice = "GET /v1/push/templates lists them"

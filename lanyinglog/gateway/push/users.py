@@ -91,7 +91,10 @@ async def _register(request: Request) -> Response:
 
 
 async def _replace_subscription(request: Request, secret: str) -> Response:
-    """The secret is in every receipt's header, so it alone must not direct a user's notifications elsewhere."""
+    """Replaces the Web Push subscription of the device that has ``secret``, if the request also has its old auth key.
+
+    The secret is in every receipt's header, so it alone must not direct a user's notifications elsewhere.
+    """
     from lanyinglog.client.push.providers import kind_of
 
     user, old = await _admit_device(request, secret, advice="register with the user's token")
@@ -158,7 +161,9 @@ async def _unregister(request: Request) -> Response:
 
 
 async def _check_signed_out(request: Request, secret: str, device: str | None) -> None:
-    """Apps take 401 for a sign-out. Only who has a device's token knows its id, so this tells a stranger nothing."""
+    """Raises `Forbidden` if ``device`` is still registered for the user that the refused ``secret`` names. Apps take
+    401 for a sign-out. Only who has a device's token knows its id, so this tells a stranger nothing.
+    """
     from lanyinglog.push.notifications.registrations import user_of_secret  # most nodes never need it
 
     user = user_of_secret(secret)

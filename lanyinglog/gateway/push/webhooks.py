@@ -25,7 +25,9 @@ _SETTINGS = (*LIMIT_BOUNDS, "headers")
 
 
 async def _webhooks(request: Request) -> Webhooks:
-    """Call it after reading the body, because the right may end meanwhile."""
+    """Checks that the caller is an operator, and returns the `Webhooks` of the process's own client. Call it after
+    reading the body, because the right may end meanwhile.
+    """
     client = await request.context.client.get()
     Rule.OPERATOR.check(request.rights)
     return client.webhooks

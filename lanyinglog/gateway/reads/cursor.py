@@ -112,7 +112,9 @@ class HttpCursor(LogCursor):
         return self._until is not None and self.after >= self._until
 
     async def wait(self, notifier: Notifier, within_s: float) -> None:
-        """See `Notifier.wait`. With an end it wakes for every topic, because the last message may not match."""
+        """Waits up to ``within_s`` for a new message (`Notifier.wait`). With an end it wakes for every topic, because
+        the last message may not match.
+        """
         await notifier.wait(
             self if self._until is None else LogCursor(self.reader, (">",), self.after, self.eras), within_s
         )

@@ -130,7 +130,7 @@ class MergedCursor:
 
     @property
     def last_seq(self) -> int:
-        """That of the first log, or 0 while it is down."""
+        """The newest seq of the first log that is read, or 0 while that is down."""
         cursor = next(iter(self._sources.values())).cursor
         return 0 if cursor is None else cursor.reader.last_seq
 
@@ -157,7 +157,7 @@ class MergedCursor:
                 raise error
 
     async def take(self) -> list[ReaderEvent]:
-        """The events that are ready, for a stream. Raises as `check` does."""
+        """Takes the events that are ready in all logs, merged by timestamp, for a stream. Raises as `check` does."""
         await trio.lowlevel.checkpoint()
         self.check()
         notices = []
@@ -193,7 +193,9 @@ class MergedCursor:
             await self._until(lambda: all(source.events or source.is_idle or source.error for source in sources))
 
     def take_page(self, messages_max: int) -> list[ReaderEvent]:
-        """The events of a page, which has one notice at most. Their own positions are left out."""
+        """Takes up to ``messages_max`` events for a page, which has one notice at most. Their own positions are left
+        out.
+        """
         if self._gone is not None or len(self.down) == len(self._sources):
             self.check()
         return self._merge(messages_max, with_positions=False)
@@ -222,7 +224,9 @@ class MergedCursor:
 
     # ------------------------------------------------------------------------------------------------------------ logs
     def follow_routes(self) -> None:
-        """Adds the logs that were created since. With an end, their messages are beyond it."""
+        """Starts to read the logs that were created since the cursor began. One with an end adds none, because their
+        messages are beyond it.
+        """
         logs = logs_to_read(self._request)
         if self._to_last or self._gone is not None:
             return
@@ -270,7 +274,7 @@ class MergedCursor:
                 await trio.sleep(RETRY_S)
 
     async def _read(self, source: _MergedLog, lease: LogLease[ServerContext] | None) -> None:
-        """Reads until the end, if there is one."""
+        """Reads one log into ``source``, a portion at a time, until the cursor's end if it has one."""
         if lease is None:
             server = self._request.context.server
         else:

@@ -95,7 +95,7 @@ STREAM = (
 
 
 class Keepalives:
-    """When a stream must send something. The first time is at once.
+    """Decides when a stream must send a keepalive. The first time is at once.
 
     With ``Prefer: quick-keepalives``, a client can tell a frozen node within seconds while its stream is active, and an
     idle phone's radio still rests. A comment announces each change of the interval. A script may put that preference
@@ -114,7 +114,9 @@ class Keepalives:
         return self._sent_at + self._silence_s - trio.current_time()
 
     def note_sent(self, *, has_events: bool) -> bytes:
-        """Returns the announcement to append to what is being sent, which is usually empty."""
+        """Records that the stream sends something now, and returns the announcement of the next interval to append to
+        it, which is usually empty.
+        """
         self._sent_at, before_s = trio.current_time(), self._silence_s
         if has_events:
             self._active_at = self._sent_at
@@ -168,7 +170,9 @@ async def stream(request: Request) -> Response | None:
 async def _send_events(
     request: Request, cursor: HttpCursor | MergedCursor, wait: Callable[[float], Awaitable[None]]
 ) -> bool:
-    """Returns False if the stream has to continue in a log that ``cursor`` can't read."""
+    """Sends the events of ``cursor`` until the stream ends. Returns False if it has to continue in a log that
+    ``cursor`` can't read.
+    """
     to_last = bool(request.values[_UNTIL.name])
     is_outgrown = False
 

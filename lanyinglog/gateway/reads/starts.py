@@ -71,7 +71,7 @@ def parse_resume(text: str) -> Begins:
 
 
 def parse_from(text: str) -> str | int | Start | Begins:
-    """`parse_start`, or the next seq of each log."""
+    """Parses the parameter ``from``: a start as `parse_start` takes it, or the next seq of each named log."""
     if not names_logs(text):
         return parse_start(text)
     begins: dict[str, Begin] = {}
@@ -104,7 +104,9 @@ def position_without(log: str, positions: Mapping[str, str]) -> str:
 
 
 def log_gone(request: Request, log: str, what: str, positions: Mapping[str, str]) -> UnknownLog:
-    """The message has the advice too, because the event ``removed`` has nothing else."""
+    """Builds the error which says that ``log`` is gone, with the position at which the reader can go on. The message
+    has the advice too, because the event ``removed`` has nothing else.
+    """
     hint = position_without(log, positions)
     if log in request.context.reader.routes.names:
         what, goes_on = "was removed and created again", "To read the new log from its first message"
@@ -120,7 +122,9 @@ def log_gone(request: Request, log: str, what: str, positions: Mapping[str, str]
 
 
 def logs_to_read(request: Request) -> tuple[str, ...]:
-    """Raises `WrongLog` if the request names a log that can have nothing for its filters."""
+    """Returns the logs that the request reads: the one that it names, or else those of its filters. Raises `WrongLog`
+    if the request names a log that can have nothing for its filters.
+    """
     only, routes = request.values.get(LOG.name), request.context.reader.routes
     if only and only in routes.names:
         routes.check_reader(only, request.values["filter"])
@@ -195,7 +199,9 @@ async def check_exists(request: Request, log: str) -> None:
 
 
 async def _exists(request: Request, log: str) -> bool:
-    """Raises `Busy` if only this node lacks ``log``: a browser would take a 404 as final."""
+    """Whether the cluster has ``log``. It asks the leader if this node does not know it, and raises `Busy` if only this
+    node lacks it: a browser would take a 404 as final.
+    """
     if log in request.context.reader.routes.names:
         return True
     try:

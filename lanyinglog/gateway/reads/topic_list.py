@@ -15,7 +15,9 @@ from lanyinglog.session import authorize
 
 
 async def topics_page(request: Request, after: str | None) -> dict[str, Any]:
-    """The result of the operation ``topics``. Rows outside ``main`` have the key ``log``."""
+    """Returns a page of the topics that the caller may see, in all logs, as the operation ``topics`` does. Rows outside
+    ``main`` have the key ``log``.
+    """
     rights, routes = request.rights, request.context.reader.routes
     if only := request.values[LOG.name]:
         await check_exists(request, only)

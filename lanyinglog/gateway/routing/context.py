@@ -81,7 +81,9 @@ class Context:
         return (*self.web_origins, *origin_check.origins_of(self.server.web_addresses()))
 
     def shared(self, make: Callable[[Context], T]) -> T:
-        """``make(self)``, which is called only once. In this way a group of routes keeps state between requests."""
+        """Returns the object that ``make(self)`` creates, which is called only once. In this way a group of routes
+        keeps state between requests.
+        """
         if make not in self._shared:
             self._shared[make] = make(self)
         made: T = self._shared[make]

@@ -16,7 +16,8 @@ BODY_BYTES_MAX = 32 << 10
 async def read_object(
     request: Request, fields: Iterable[str] | None = None, *, bytes_max: int = BODY_BYTES_MAX, is_own: bool = False
 ) -> dict[str, Any]:
-    """The body, which must be a JSON object with no other than ``fields``. Raises `BadRequest`.
+    """Reads and parses the request's body, which must be a JSON object with no other than ``fields``. Raises
+    `BadRequest`.
 
     ``is_own`` says that the route concerns only the token's user.
     """

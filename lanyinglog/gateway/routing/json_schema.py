@@ -19,7 +19,9 @@ def object_of(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:
 
 
 def body_of(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:
-    """A request's body. It has no other fields, and null stands for an absent one."""
+    """Builds the schema of a request's body: an object with no other fields, in which null stands for an absent
+    optional one.
+    """
     return object_of(required, **{name: or_null(one) for name, one in optional.items()}) | {
         "additionalProperties": False
     }

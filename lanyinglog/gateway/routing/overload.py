@@ -40,7 +40,9 @@ _REFUSAL = (
 
 
 def source_of(start: bytes, network: str, proxy_hops: int) -> str:
-    """Whose turn the request waits for that begins with ``start``, and has come from ``network``."""
+    """Names the source in whose turn a request waits for admission: the operators, or its client's network. The request
+    begins with ``start``, and has come from ``network``.
+    """
     if _OF_OPERATORS.match(start):
         return OPERATORS
     # Of an incomplete head, the line that a proxy has added may be missing.

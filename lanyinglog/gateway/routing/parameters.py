@@ -69,7 +69,9 @@ def number(
     whole: bool = False,
     is_time: bool = False,
 ) -> Parameter:
-    """A count if it is only ``whole``, and otherwise a duration in seconds."""
+    """Builds a numeric query parameter with bounds: a count if it is only ``whole``, and otherwise a duration in
+    seconds.
+    """
     is_time = is_time or not whole
 
     def parse(given: str) -> float:
@@ -92,7 +94,7 @@ def number(
 
 
 def integer(name: str, text: str, *, least: int = -SEQ_MAX - 1, default: int | None = None) -> Parameter:
-    """A whole number of 64 bits. With ``least=0`` it is a seq."""
+    """Builds a query parameter for a whole number of 64 bits. With ``least=0`` it is a seq."""
 
     def parse(given: str) -> int:
         if re.fullmatch("-?[0-9]{1,19}", given) and least <= int(given) <= SEQ_MAX:
@@ -188,7 +190,9 @@ class ParameterTable:
 
 
 def _parsed(parameter: Parameter, written: str, text: str, names: list[Name]) -> Any:
-    """The value of ``text``. If that is a topic, a group or a key, its spelling is added to ``names``."""
+    """Parses ``text`` as the value of ``parameter``. If that is a topic, a group or a key, its spelling is added to
+    ``names``.
+    """
     kind = _NAME_PARSERS.get(parameter.parse)
     if kind is None or (parameter.parse is last_topic and text.endswith(_LAST_CHARACTER)):
         return parameter.parse(text)

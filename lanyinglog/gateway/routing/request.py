@@ -144,13 +144,15 @@ class Request:
         self.live_rights.check_publish(topics)
 
     async def renew_rights(self) -> None:
-        """Gives a write the rights that its key has just been given."""
+        """Waits for the newest keys, and gives the request the rights that its key has just been given."""
         authenticator = self.context.server.authenticator
         await authenticator.newest_keys.catch_up()
         authenticator.end_if_changed(self.rights_watch)
 
     def room_guard(self, log: ReadableLog, check: Callable[[Rights], object]) -> RoomGuard | None:
-        """See `access.room_guard.guard_for`. The request also ends as soon as the guard refuses."""
+        """Returns a guard that repeats ``check`` when the user's rooms change, or None if they can't
+        (`access.room_guard.guard_for`). The request also ends as soon as the guard refuses.
+        """
         guard = guard_for(self.rights, log, check)
         if guard is not None:
             self.guards = (*self.guards, guard)
@@ -298,7 +300,9 @@ class Request:
         self.body_bytes = size
 
     def hold_response(self, size: int) -> None:
-        """Like `hold`, for a response. A small one is not counted: the kernel nearly always accepts it at once."""
+        """Records that ``size`` bytes of the response are in memory, and raises `Busy` as `hold` does. A small one is
+        not counted: the kernel nearly always accepts it at once.
+        """
         if size <= PIECE_BYTES:
             size = 0
         _count(self.context.responses, self.client_info.network, size - self.response_bytes)

@@ -10,7 +10,9 @@ from lanyinglog.wire.operations import Right
 
 
 class Rule(Enum):
-    """Rights may end during a request, so a handler that reads a body checks them again afterwards."""
+    """Who may call a route. Rights may end during a request, so a handler that reads a body checks them again
+    afterwards.
+    """
 
     PUBLIC = auto()
     """No token is read: files, probes, and WebSockets, whose first frame has the token."""
@@ -34,7 +36,7 @@ class Rule(Enum):
     """A device's secret may replace the token. The request has no rights then, and its handler verifies the secret."""
 
     def check(self, rights: Rights) -> None:
-        """Raises `Forbidden` or `NoToken`."""
+        """Raises `Forbidden` or `NoToken` unless a caller with ``rights`` may call a route that has this rule."""
         match self:
             case Rule.BY_NAME | Rule.ADMITTED | Rule.PUBLIC:
                 pass

@@ -123,7 +123,10 @@ def _fits(wanted: str, token: str) -> bool:
 
 
 def _patterns(text: str, has_rooms: bool = False) -> list[_Pattern]:
-    """A room's name is escaped as a user's is, so one kind of pattern serves both."""
+    """Returns a pattern for each token of the filter ``text`` that has ``{sub}``, or with ``has_rooms`` ``{room}``.
+
+    A room's name is escaped as a user's is, so one kind of pattern serves both.
+    """
     tokens = (_ROOM.sub(USER, text) if has_rooms else text).split(".")
     return [
         _Pattern(text, tokens[:at], token.partition(USER)[0], token.rpartition(USER)[2], tokens[at + 1 :])
@@ -185,7 +188,9 @@ class UserNames:
             return
 
     async def _has_rows(self, table: str, tokens: Sequence[str], stray: int, rights: Rights) -> bool:
-        """`_exists` for the key of a row."""
+        """Whether ``table`` has a row whose key begins with ``tokens`` up to the index ``stray``. Callers without
+        rights to it don't learn that.
+        """
         start = ".".join(tokens[: stray + 1]).encode()
         if not (rights.everywhere or allowed_keys((*rights.table_read, *rights.table_write), table).has(start)):
             return False

@@ -45,7 +45,9 @@ _SOURCE = Source(BatchOptions())
 
 
 class BatchStore:
-    """``reader`` and ``proposer`` are those of this process. Its rounds run in ``nursery``."""
+    """Stores the web port's writes, each in the log of its topics. ``reader`` and ``proposer`` are those of this
+    process. Its rounds run in ``nursery``.
+    """
 
     def __init__(
         self,
@@ -116,7 +118,9 @@ class BatchStore:
 
     # ---------------------------------------------------------------------------------------------- a shared batch
     def _may_share_batch(self, write: Write) -> bool:
-        """After a lost reply, a batch can't be divided. So only writes that the log would refuse alike share one."""
+        """Whether ``write`` may share a batch with those of other requests. After a lost reply, a batch can't be
+        divided. So only writes that the log would refuse alike share one.
+        """
         if write.conditions or not isinstance(write.producer, Pooled):
             return False
         if not write.items:
@@ -174,7 +178,10 @@ class BatchStore:
 
 
 def _log_of(write: Write, routes: Routes) -> str:
-    """Raises `BadRequest` if the topics of ``write`` are in several logs."""
+    """The log that stores the topics of ``write``.
+
+    Raises `BadRequest` if the topics of ``write`` are in several logs.
+    """
     return routes.log_of_batch([item[0] for item in write.items])
 
 

@@ -23,7 +23,11 @@ VISIBLE_S_MAX = 0.1
 
 
 class OwnWrites:
-    """What reads at this process must include. ``newest_seq(log)`` asks the leader of a log for its newest seq."""
+    """Tracks the writes and messages that this process has acknowledged or passed on, so that its later reads include
+    them.
+
+    ``newest_seq(log)`` asks the leader of a log for its newest seq.
+    """
 
     def __init__(self, main: ReadableLog, newest_seq: Callable[[str], Awaitable[int]]) -> None:
         self._main = main
@@ -40,7 +44,9 @@ class OwnWrites:
         """The value of `_foreign_jobs` when the leader of ``main`` was last asked."""
 
     def gave(self, log: str, seq: int) -> None:
-        """Call it before a response with a message that was not read at this process."""
+        """Records that later reads must include message ``seq`` of ``log``. Call it before a response with a message
+        that was not read at this process.
+        """
         if log != MAIN or self._main.last_seq < seq:
             self._given[log] = max(seq, self._given.get(log, 0))
 
@@ -50,7 +56,10 @@ class OwnWrites:
             self._foreign_jobs += 1
 
     async def wrote(self, log: str, last_seq: int) -> None:
-        """Call it before a write is acknowledged. Other logs than ``main`` may not be followed here at all."""
+        """Waits a moment for this process to have a write, and otherwise records that later reads must wait for it.
+
+        Call it before the write is acknowledged. Other logs than ``main`` may not be followed here at all.
+        """
         if log == MAIN:
             if self._main.last_seq < last_seq:
                 with trio.move_on_after(VISIBLE_S_MAX):
@@ -64,14 +73,18 @@ class OwnWrites:
             self._new_logs.add(log)
 
     async def wait(self, reader: ReadableLog) -> None:
-        """Waits for the acknowledged writes. Raises `NoLeader` if ``reader`` stays behind."""
+        """Waits until ``reader`` has the writes that this process has acknowledged. Raises `NoLeader` if it stays
+        behind.
+        """
         for log in list(self._new_logs):  # or the read would look for its topics in ``main``
             await self._catch_up(log, self._written.get(log, 0), self._wait_known(log))
             self._new_logs.discard(log)
         await self._reach(reader, self._written)
 
     async def wait_to_read(self, reader: ReadableLog) -> None:
-        """Like `wait`, and also for what this process has given. Call it before a read."""
+        """Waits until ``reader`` has the acknowledged writes, and also the jobs and replies that this process has
+        passed on. Call it before a read.
+        """
         await self.wait(reader)
         jobs = self._foreign_jobs
         if reader.name == MAIN and self._foreign_jobs_covered < jobs:

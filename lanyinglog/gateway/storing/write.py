@@ -10,11 +10,13 @@ from lanyinglog.format.conditions import Requirement
 
 
 class Pooled(NamedTuple):
-    """Any idle producer of the web port will do, because the request has no idempotency key."""
+    """Says that a write may use any idle producer of the web port, because the request has no idempotency key."""
 
 
 class Once(NamedTuple):
-    """The producer is derived from an idempotency key and the messages, so a retry at any node is a duplicate."""
+    """Says that a write's producer is derived from an idempotency key and the messages, so a retry at any node is a
+    duplicate.
+    """
 
     name: str
     identity: Sequence[BatchItem] | None = None
@@ -24,7 +26,7 @@ class Once(NamedTuple):
 
 
 class Numbered(NamedTuple):
-    """The caller is itself a producer, which keeps its ``name`` and numbers its batches."""
+    """Says that a write's caller is itself a producer, which keeps its ``name`` and numbers its batches."""
 
     name: str
     numbers: Mapping[str, int]

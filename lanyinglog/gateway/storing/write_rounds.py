@@ -60,7 +60,9 @@ log = structlog.get_logger()
 
 
 class _Submission:
-    """One batch. A shared one is encoded from its ``calls``, which have ``count`` messages and ``size`` bytes."""
+    """One batch of a round, and the result of storing it. A shared one is encoded from its ``calls``, which have
+    ``count`` messages and ``size`` bytes.
+    """
 
     def __init__(self, batch: bytes = b"") -> None:
         self.batch = batch
@@ -97,7 +99,7 @@ class _Submission:
 
 @dataclass(slots=True)
 class _WriteRound:
-    """Writes to the log of ``servers``, with one ``timeout``."""
+    """The writes that are submitted together to the log of ``servers``, with one ``timeout``."""
 
     servers: Servers
     timeout: float
@@ -109,7 +111,9 @@ class _WriteRound:
 
 
 class WriteRounds:
-    """``reader`` and ``proposer`` are those of this process. Each round is a task in ``nursery``."""
+    """Collects the writes of all ready requests into rounds, and submits each round together. ``reader`` and
+    ``proposer`` are those of this process. Each round is a task in ``nursery``.
+    """
 
     def __init__(self, nursery: trio.Nursery, reader: ReadableLog, proposer: WritableLog, pool: ProducerPool) -> None:
         self._nursery = nursery

@@ -233,7 +233,11 @@ async def _write(request: Request, change: Change, began: float) -> dict[str, An
 async def _write_after_reading(
     request: Request, change: Change, began: float, wanted: ConditionalHeaders
 ) -> dict[str, Any] | None:
-    """The log tests only for one seq. So this tests the row, and writes if that is unchanged. Otherwise it is None."""
+    """Reads the row, tests it against the headers ``wanted``, and writes ``change`` if the row is still unchanged.
+
+    Returns the response's fields, or None if the row has changed meanwhile. Raises `Conflict` if a header is false. The
+    read is needed because the log tests only for one seq.
+    """
     table, key = request.values[TABLE.name], request.values[_KEY.name]
     page, lineage = await _read(request, RowsGet(table, (key,), await newest_seq(request)))
     seq = page.rows[0].seq if page.rows else 0
@@ -283,7 +287,10 @@ async def _drop(request: Request) -> Response:
 
 
 async def _read(request: Request, asked: RowsGet | RowsScan) -> tuple[RowPage, Lineage]:
-    """Also returns the eras from before the read. If a restore comes between, an ETag is too old and never too new."""
+    """Reads a page of rows with the caller's rights, and returns it with the log's eras from before the read.
+
+    If a restore comes between, an ETag is too old and never too new.
+    """
     reader = request.context.reader
     lineage = reader.lineage
     return await read(asked, reader, request.rights), lineage or reader.lineage

@@ -59,7 +59,9 @@ _NEW = _Resume(False, (0, None), None)
 
 
 def _parse_id(text: str) -> _Resume | None:
-    """Browsers may send an empty id."""
+    """Parses the id of a watch's event into where the watch resumes. Returns None for an empty id, which browsers may
+    send.
+    """
     if not text.startswith(SCANNING):
         return _Resume(True, parse_after(text), None) if text else None
     position, has_key, key = text.removeprefix(SCANNING).partition(".")
@@ -108,7 +110,10 @@ class _Watch:
         self._has_keys_in_ids = reader.level >= KEYS_IN_IDS_SINCE
 
     async def portions(self) -> AsyncGenerator[bytes, None]:
-        """Raises `Busy`, `CorruptEntry` or `NoLeader` if this node can't continue."""
+        """Yields the watch's events in portions: the current rows unless it resumes after them, and then each change.
+
+        Raises `Busy`, `CorruptEntry` or `NoLeader` if this node can't continue.
+        """
         values, cursor = self._request.values, self._cursor
         is_current, (seen, eras), covered = values[_LAST_EVENT_ID.name] or values[_AFTER.name] or _NEW
         shared = shared_with(eras, cursor.eras)
@@ -127,7 +132,7 @@ class _Watch:
             is_current, covered = False, None
 
     async def _scan(self, covered: str | None) -> AsyncGenerator[bytes, None]:
-        """The rows after the key ``covered``, or a reset and all rows.
+        """Yields the events of the rows after the key ``covered``, or of a reset and all rows.
 
         Before each page come the changes that bring the earlier rows up to its seq.
         """
@@ -150,7 +155,9 @@ class _Watch:
         return self._events(page.rows, lambda row: self._scan_id(page.seq, row.key))
 
     async def _changes_to_covered(self, covered: str, last_seq: int) -> bytes:
-        """Text sorts as its UTF-8 does, so keys compare here as in the table."""
+        """The events of the log's next changes up to ``last_seq``, for the rows up to the key ``covered``. Text sorts
+        as its UTF-8 does, so keys compare here as in the table.
+        """
         return await self._changes(
             lambda row: row.seq <= last_seq and row.key <= covered, lambda row: self._scan_id(row.seq, covered)
         )

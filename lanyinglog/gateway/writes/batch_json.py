@@ -76,7 +76,10 @@ def _list(fields: Mapping[str, Any], name: str) -> list[Any]:
 
 
 def _batch(rows: Sequence[object], conditions: list[Requirement]) -> JsonBatch:
-    """The increments among ``rows`` follow the other ``conditions``."""
+    """Builds a batch from the JSON ``rows`` of its messages.
+
+    The increments among them follow the other ``conditions``.
+    """
     if not 1 <= len(rows) <= BATCH_MESSAGES_MAX:
         raise BadBatch(f"a batch of {len(rows)} messages; 1 to {BATCH_MESSAGES_MAX} are allowed in JSON")
     items: list[Item] = []
@@ -165,7 +168,9 @@ def _seq(value: object, name: str, text_name: str) -> int:
 
 
 def nothing_after(filter: str, position: str, routes: Routes) -> Condition:
-    """No message after ``position`` matches ``filter``. That is a seq, or the ``after`` of a read of any logs."""
+    """Builds the condition that no message after ``position`` matches ``filter``. The position is a seq, or the
+    ``after`` of a read of any logs.
+    """
     Condition.last_seq(filter, 0)
     positions = parse_positions(position, seq_min=0)
     log = routes.logs_of([filter])[0] if names_logs(position) else MAIN

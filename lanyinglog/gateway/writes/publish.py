@@ -242,7 +242,9 @@ def _relayed(condition: Requirement) -> Requirement:
 
 
 def _producer_of(request: Request, items: Sequence[Item]) -> Pooled | Once | Numbered:
-    """How the log recognises a retry. ``items`` lack the trace context, because a retry may belong to another trace."""
+    """Chooses the producer of a write, by which the log recognises a retry. ``items`` lack the trace context, because a
+    retry may belong to another trace.
+    """
     name = request.idempotency_key
     if name is None:
         if items and request.values.get(IDENTIFIED_BY.name):
@@ -328,7 +330,10 @@ class _Lines:
         """The last line that is stored along with all earlier ones; 0 for none."""
 
     def stored(self, batch: Stored) -> None:
-        """Each log acknowledges its own lines in order."""
+        """Records that ``batch`` is stored, and advances ``last_stored``.
+
+        Each log acknowledges its own lines in order.
+        """
         row = self.by_log.setdefault(batch.log, {"acknowledged": 0, "first_seq": batch.first_seq})
         row |= {"acknowledged": row["acknowledged"] + batch.count, "last_seq": batch.first_seq + batch.count - 1}
         self._stored_among[batch.log] += batch.count
@@ -413,6 +418,6 @@ def log_field(log: str) -> dict[str, str]:
 
 
 def _ending(count: int, first_seq: int | None, last_seq: int | None, began: float, **more: object) -> dict[str, Any]:
-    """The row that ``publish`` prints on the command line, with ``more``."""
+    """The fields of a publish's response, with ``more``. They are those that ``publish`` prints on the command line."""
     row = {"acknowledged": count, "first_seq": first_seq, "last_seq": last_seq, **more}
     return row | {"seconds": round(time.monotonic() - began, 6)}

@@ -35,7 +35,9 @@ class SendBacklog:
         self._left_behind: dict[str, float] = {}  # since when
 
     async def has_capacity(self) -> bool:
-        """Whether more users may be released."""
+        """Whether the limiter and the bulk senders have little enough waiting that a broadcast may release more
+        users.
+        """
         if _waiting(await _describe(self._client, LIMITER_GROUP)) > WAKES_MAX:
             return False
         infos = {group: await _describe(self._client, group) for group in await self._send_groups()}
@@ -103,5 +105,7 @@ async def _describe(client: Client, group: str) -> Mapping[str, Any] | None:
 
 
 def _waiting(info: Mapping[str, Any] | None) -> int:
-    """``behind`` alone may count messages of other topics, which the group has not passed yet."""
+    """The number of jobs that wait in the group that ``info`` describes, or 0 if it has none or does not exist.
+    ``behind`` alone may count messages of other topics, which the group has not passed yet.
+    """
     return 0 if info is None or info["oldest_s"] is None else int(info["behind"])

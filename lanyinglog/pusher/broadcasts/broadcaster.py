@@ -79,7 +79,9 @@ class Broadcaster:
         self._client, self._backlog, self._now = client, backlog, now
 
     async def take(self, job: Job, changes: Changes) -> None:
-        """Adds what must be committed with the acknowledgement of ``job``."""
+        """Handles one message of the broadcaster, and adds to ``changes`` what must be committed with the
+        acknowledgement of ``job``.
+        """
         try:
             message = _checked(parse_object(job.payload))
         except MALFORMED as error:
@@ -221,7 +223,7 @@ class Broadcaster:
 
 
 def _checked(message: dict[str, Any]) -> Mapping[str, Any]:
-    """Raises one of `MALFORMED` unless ``message`` has what its type needs."""
+    """Returns ``message`` with its fields parsed. Raises one of `MALFORMED` unless it has what its type needs."""
     match message["type"]:
         case "start" | "schedule":
             message["broadcast"] = Broadcast.from_json(message)

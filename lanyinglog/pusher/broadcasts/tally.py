@@ -27,7 +27,10 @@ LINGER_S = 0.1
 
 
 async def create_group(client: Client) -> None:
-    """Call it before the first broadcast begins. It then misses none of its receipts, and reads no older ones."""
+    """Creates the tally's consumer group at the end of the receipts.
+
+    Call it before the first broadcast begins. It then misses none of its receipts, and reads no older ones.
+    """
     async with client.work(TALLY_GROUP, RECEIPTS_TOPIC, start="new", max_deliver=0, ack_timeout=ACK_TIMEOUT_S):
         pass
 

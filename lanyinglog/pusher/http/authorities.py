@@ -17,7 +17,9 @@ from lanyinglog.text.text_files import read_pem
 
 
 class TrustedAuthorities(NamedTuple):
-    """A ``directory`` of certificates named by their hashes, and either a ``file`` or the ``pem`` of others."""
+    """The CAs that verify servers: a ``directory`` of certificates named by their hashes, and either a ``file`` or the
+    ``pem`` of others.
+    """
 
     directory: str | None
     file: str | None = None
@@ -26,7 +28,9 @@ class TrustedAuthorities(NamedTuple):
 
 @contextmanager
 def find_authorities(ca_file: Path | None) -> Iterator[TrustedAuthorities]:
-    """Raises `ConfigError` if ``ca_file`` holds no valid certificate."""
+    """Yields the CAs to trust: the system's, and those in ``ca_file``. Raises `ConfigError` if that holds no valid
+    certificate.
+    """
     paths = ssl.get_default_verify_paths()
     directory = paths.capath if paths.capath and any(Path(paths.capath).glob("*.0")) else None
     # A system's bundle repeats its directory. Loading it takes tens of milliseconds, and a megabyte for each origin.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class HttpFailure(Exception):
-    """There is no response. The server may have processed the request."""
+    """A request got no response. The server may have processed it."""
 
 
 class HttpTimeout(HttpFailure):

@@ -28,7 +28,8 @@ class AddressLookup:
         self._lookups = trio.CapacityLimiter(LOOKUPS_MAX)
 
     async def resolve(self, origin: HttpOrigin, proxy: ForwardProxy | None = None) -> list[str]:
-        """The addresses of ``origin``, all of which the policy allows, or else those of ``proxy``.
+        """Returns the addresses to connect to: those of ``proxy`` if there is one, and otherwise those of ``origin``,
+        all of which the policy must allow.
 
         The operator has chosen the proxy, so it may be anywhere. Often only it can resolve a public name.
         """

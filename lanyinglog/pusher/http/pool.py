@@ -59,8 +59,8 @@ class HttpPool:
         proxy: ForwardProxy | None = None,
         kept_s: float = 0.0,
     ) -> HttpResponse:
-        """Returns the response, whatever its status. Raises `HttpFailure` if there is none within ``timeout`` seconds,
-        and its subclass `AddressRefused` if the URL is malformed or forbidden.
+        """Sends ``request``, and returns the response, whatever its status. Raises `HttpFailure` if there is none
+        within ``timeout`` seconds, and its subclass `AddressRefused` if the URL is malformed or forbidden.
 
         All requests of a lane must name the same ``proxy``. Connections to an address that the host no longer has
         are replaced, but not in their first ``kept_s`` seconds.
@@ -111,7 +111,9 @@ class HttpPool:
                 del self._origins[lane, origin]
 
     async def _resolve(self, origin: HttpOrigin, connections: OriginConnections) -> None:
-        """Tasks that come meanwhile share the outcome. A lock would let only one go on in each pass of the loop."""
+        """Looks up the checked addresses of ``origin``, and gives them to ``connections``. Tasks that come meanwhile
+        share the outcome. A lock would let only one go on in each pass of the loop.
+        """
         if connections.lookup_ended is not None:
             await connections.lookup_ended.wait()
         else:

@@ -104,7 +104,9 @@ class CurlTransfer:
         self._head = self._body = b""
 
     def prepare(self, request: HttpRequest, target: str) -> None:
-        """Raises `HttpFailure` for a header that would change the meaning of the request."""
+        """Sets up the handle to send ``request`` to ``target``. Raises `HttpFailure` for a header that would change the
+        meaning of the request.
+        """
         curl = self.curl
         if request.headers != self._given:
             self._set_headers(dict(request.headers))
@@ -123,7 +125,9 @@ class CurlTransfer:
         self._head = self._body = b""
 
     def allow_multiplexing(self, may_multiplex: bool) -> None:
-        """Call it whenever libcurl gets the request: the server's protocol may have become known since `prepare`."""
+        """Sets whether the request may wait to share an HTTP/2 connection. Call it whenever libcurl gets the request:
+        the server's protocol may have become known since `prepare`.
+        """
         if may_multiplex != self._may_multiplex:
             self.curl.setopt(pycurl.VERBOSE, may_multiplex)
             # Waits for a connection that is being opened. With HTTP/1.1, that could last until its first answer.
@@ -144,7 +148,9 @@ class CurlTransfer:
         return self._open_socket(self, address)
 
     def _on_connected(self, _ip: str, _local_ip: str, _port: int, local_port: int) -> int:
-        """libcurl sends a request again if a reused connection ends without an answer. That is right
+        """Counts a send just before libcurl makes it, or aborts it if the request must not be sent again.
+
+        libcurl sends a request again if a reused connection ends without an answer. That is right
         for HTTP/1.1, whose servers close idle connections unannounced. An HTTP/2 server says what it has not processed.
         """
         self.is_waiting = self._is_connecting = False
@@ -155,7 +161,10 @@ class CurlTransfer:
         return int(pycurl.PREREQFUNC_OK)
 
     def _on_trace(self, kind: int, text: bytes) -> None:
-        """libcurl tells nowhere else that the server has refused a stream. Without this, it would count as failed."""
+        """Reads libcurl's debug output for refused streams, repeated sends and the use of HTTP/1.1.
+
+        libcurl tells nowhere else that the server has refused a stream. Without this, it would count as failed.
+        """
         if kind != pycurl.INFOTYPE_TEXT:
             if (
                 kind == pycurl.INFOTYPE_HEADER_OUT
@@ -192,7 +201,9 @@ class CurlTransfer:
         return 0 if len(self._body) > self._bytes_max else None
 
     def response(self) -> HttpResponse:
-        """Once there is a `status`. That says what happened to the request, even if the body is cut off."""
+        """Returns the response that has been received. Call it once there is a `status`, which says what happened to
+        the request, even if the body is cut off.
+        """
         headers = {}
         for line in self._head.decode("latin-1").split("\n")[1:-2]:
             name, _, value = line.partition(":")

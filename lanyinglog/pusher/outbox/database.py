@@ -47,7 +47,9 @@ class DatabaseFailure(LanyingError):
 
 
 class Database:
-    """One connection, opened on demand and again after a failure. Raises `ConfigError` for an invalid URL."""
+    """One connection to the outbox's database, opened on demand and again after a failure. Raises `ConfigError` for an
+    invalid URL.
+    """
 
     def __init__(self, url: str) -> None:
         self._url = _parse_url(url)
@@ -84,7 +86,10 @@ class Database:
 
     @contextmanager
     def connection(self, *, may_create: bool = False) -> Iterator[sql.Connection]:
-        """Raises `DatabaseFailure`. SQLite would create a file for a mistyped path, unless that is checked."""
+        """Yields the one connection, for which callers take turns. Raises `DatabaseFailure`.
+
+        SQLite would create a file for a mistyped path, so a missing one is an error unless ``may_create``.
+        """
         if self.kind == "sqlite" and not may_create and not Path(self._url.database or "").is_file():
             raise DatabaseFailure(f"{self.name}: there is no such file")
         if not self._in_use.acquire(timeout=WAIT_S_MAX):  # another connection would only queue behind the same lock
@@ -103,7 +108,9 @@ class Database:
             self._in_use.release()
 
     def leave_if_replaced(self) -> bool:
-        """Disconnects if the server is read-only, or another file has SQLite's path. Neither makes a read fail."""
+        """Disconnects if the server is read-only, or another file has SQLite's path, and returns whether it did.
+        Neither makes a read fail.
+        """
         with self.connection() as connection:
             if self.kind == "sqlite":
                 is_replaced = not os.path.samestat(connection.info["file"], os.stat(self._url.database or ""))
@@ -132,7 +139,9 @@ class Database:
             self._socket.close()
 
     def wait_for_insert(self, timeout_s: float) -> bool:
-        """PostgreSQL only: returns False after ``timeout_s``, or True once an insert has been committed."""
+        """Waits until an insert into the outbox has been committed, or returns False after ``timeout_s``. Only for
+        PostgreSQL.
+        """
         with self.connection() as connection:
             if not connection.info.get("listens"):
                 # A frozen listener would fill the server's queue of notifications, unless the server drops it.
@@ -142,7 +151,9 @@ class Database:
             return bool(list(driver.notifies(timeout=timeout_s, stop_after=1)))
 
     def _describe(self, error: Exception) -> str:
-        """The driver's words. SQLAlchemy's would add the statement."""
+        """Returns the text of ``error`` in the driver's words, with the password masked. SQLAlchemy's would add the
+        statement.
+        """
         if isinstance(error, UnicodeEncodeError):  # its words could quote a part of the password
             return f"a name or the password can't be encoded as {error.encoding}: use a locale with UTF-8"
         text = " ".join(str(getattr(error, "orig", None) or error).partition("\nLINE ")[0].split())
@@ -152,7 +163,9 @@ class Database:
 
 
 def _mysql_tls_options(url: sql.URL) -> dict[str, str | bool]:
-    """SQLAlchemy puts the files where PyMySQL ignores them beside ``ssl_verify_...``, and leaves false as text."""
+    """Returns the TLS options in ``url`` as arguments for PyMySQL. SQLAlchemy puts the files where PyMySQL ignores them
+    beside ``ssl_verify_...``, and leaves false as text.
+    """
     given = {name: values[-1] for name, values in url.normalized_query.items()}
     options: dict[str, str | bool] = {}
     if given.keys() & {"ssl_verify_cert", "ssl_verify_identity"}:
@@ -164,7 +177,10 @@ def _mysql_tls_options(url: sql.URL) -> dict[str, str | bool]:
 
 
 def _parse_url(text: str) -> sql.URL:
-    """No error quotes ``text``. A driver in the scheme is ignored, so that an application's own URL can be used."""
+    """Parses a database's URL, and sets our driver and default options in it. Raises `ConfigError`.
+
+    No error quotes ``text``. A driver in the scheme is ignored, so that an application's own URL can be used.
+    """
     try:
         url = sql.make_url(text)
         url = url.set(drivername=_DRIVERS[url.get_backend_name()])

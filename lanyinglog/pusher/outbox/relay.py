@@ -74,7 +74,7 @@ class _NextBatch(NamedTuple):
 
 
 class OutboxRelay:
-    """One relay. After any error it can go on with `step`."""
+    """Publishes the rows of an outbox table to the log, exactly once. After any error it can go on with `step`."""
 
     def __init__(self, table: OutboxTable, client: Client, *, now: Callable[[], float] = time.time) -> None:
         self._table, self._client, self._now = table, client, now
@@ -93,7 +93,10 @@ class OutboxRelay:
         return bool(self._seen_at)
 
     async def in_thread(self, function: Callable[..., T], *arguments: object) -> T:
-        """Calls a method of the table. A statement that is given up may still take effect, like a frozen relay's."""
+        """Runs ``function``, a method of the table, in a thread, and raises `DatabaseFailure` if it takes too long.
+
+        A statement that is given up may still take effect, like a frozen relay's.
+        """
         with trio.move_on_after(STATEMENT_S):
             return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
         raise DatabaseFailure(f"{self._table.database.name} did not answer within {STATEMENT_S:g} s")
@@ -110,14 +113,17 @@ class OutboxRelay:
         self._is_well = True
 
     async def _check_cluster(self) -> None:
-        """Learns the routes. A drill must not take the rows of the real cluster, whose settings it may have."""
+        """Learns the routes, and raises `BadRequest` if the cluster is a drill. A drill must not take the rows of the
+        real cluster, whose settings it may have.
+        """
         await self._client.logs()
         with suppress(Forbidden):
             if await self._client.table(SETUP_TABLE).get(DRILL_KEY, timeout=CALL_S) is not None:
                 raise BadRequest(f"the cluster was restored as a drill, so it takes no rows; to end that: {END_DRILL}")
 
     async def _look(self) -> list[WaitingRow]:
-        """The oldest rows. While a dump or a report holds a snapshot, finding them reads all rows deleted since.
+        """Returns the oldest waiting rows of the outbox. While a dump or a report holds a snapshot, finding them reads
+        all rows deleted since.
 
         So after a slow look in vain, the relay only watches for higher ids for a while. A row with a lower id is
         delayed by that, but never overtaken, because every batch comes from a whole look.
@@ -199,7 +205,9 @@ class OutboxRelay:
                 await self.in_thread(self._table.exclude, [id for id in reasons if reasons[id] == reason], mark, reason)
 
     async def _store(self, name: str, producer: str, number: int, calls: Sequence[PublishCall]) -> int:
-        """Returns how many messages the log has under that number."""
+        """Publishes ``calls`` to the log ``name`` as batch ``number`` of ``producer``. Returns how many messages the
+        log has under that number.
+        """
         runs = join(_UNTRACED, calls).sealed
         batch = StandaloneBatch(bytes.fromhex(producer), number, runs)
         stored = await store_numbered(self._client, name, batch, timeout=CALL_S)
@@ -226,7 +234,10 @@ class OutboxRelay:
         return dict.fromkeys(calls, error.message)
 
     async def _find_refused(self, name: str, calls: Sequence[tuple[int, PublishCall]]) -> dict[int, str]:
-        """Bisects with dry runs: a node checks the second batch of an unknown producer, but never stores it."""
+        """Returns the reason for each of ``calls`` that the log ``name`` refuses, by the id of its row.
+
+        It bisects with dry runs: a node checks the second batch of an unknown producer, but never stores it.
+        """
         try:
             with suppress(ProducerUnknown):
                 await self._store(name, secrets.token_hex(16), 2, [call for _, call in calls])
@@ -250,7 +261,9 @@ class OutboxRelay:
 
 
 def _log_of(row: WaitingRow, routes: Routes) -> str:
-    """Notifications are in ``main``. An invalid topic may get any log, because its row is never sent."""
+    """The log to which ``row`` is published. Notifications are in ``main``. An invalid topic may get any log, because
+    its row is never sent.
+    """
     return routes.log_of(row.topic.encode(errors="replace").decode()) if isinstance(row.topic, str) else MAIN
 
 

@@ -28,7 +28,9 @@ log = structlog.get_logger()
 
 
 class OutboxService:
-    """``name`` is that of the process, for people. Raises `ConfigError` for an invalid ``url``."""
+    """Keeps the relay of the outbox at ``url`` running through failures, and reports its state. ``name`` is that of the
+    process, for people. Raises `ConfigError` for an invalid ``url``.
+    """
 
     def __init__(self, url: str, name: str) -> None:
         self._table = OutboxTable(url)
@@ -41,7 +43,7 @@ class OutboxService:
         return 0 if self._relay is None else self._relay.published
 
     async def run(self, client: Client) -> None:
-        """Runs until it is cancelled."""
+        """Relays the outbox's rows, and measures and reports its state, until it is cancelled."""
         self._relay = OutboxRelay(self._table, client)
         log.info("outbox_started", database=self._table.database.name)
         try:

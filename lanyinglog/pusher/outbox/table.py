@@ -121,7 +121,9 @@ class OutboxTable:
         return self._write(self._table.update().where(self._among(ids), *is_free).values(mark=str(mark), reason=None))
 
     def marked(self, mark: BatchMark) -> list[OutboxRow]:
-        """The rows of ``mark`` by id. One that is too large for a batch comes without its content."""
+        """The rows that have ``mark``, in the order of their ids. One that is too large for a batch comes without its
+        content.
+        """
         fits = self._size <= BATCH_BYTES_MAX
         content = [sql.type_coerce(sql.case((fits, self._c[name])), sql.types.NullType()) for name in _CONTENT]
         is_in_range = self._c.id.between(mark.first_id, mark.last_id)
@@ -169,7 +171,10 @@ class OutboxTable:
         return sum(self._write(update.where(self._among(page))) for page in pages)
 
     def _in_order(self, *columns: Any, set_aside: int) -> sql.Select[Any]:
-        """An outbox is usually empty when PostgreSQL analyses it. Without statistics, its planner expects ``=`` to
+        """Returns the query for ``columns`` of the rows that wait, or that are ``set_aside``, in the order of their
+        ids.
+
+        An outbox is usually empty when PostgreSQL analyses it. Without statistics, its planner expects ``=`` to
         match few rows, and would sort the whole backlog for each batch. For ``<`` it reads the index in order.
         """
         is_wanted = self._c.set_aside == 1 if set_aside else self._c.set_aside < 1

@@ -70,7 +70,7 @@ class _Target(NamedTuple):
 
 
 class _Change:
-    """Cancels the waits of all tasks of one webhook, but not their requests."""
+    """A change of one webhook's settings, which cancels the waits of all its tasks, but not their requests."""
 
     def __init__(self) -> None:
         self.cancel_called = False
@@ -88,7 +88,7 @@ class _Change:
                 self.release(scope)
 
     def release(self, scope: trio.CancelScope) -> None:
-        """The rest of the block of ``scope`` is not cancelled."""
+        """Exempts the rest of the block of ``scope`` from the cancellation."""
         self._scopes.discard(scope)
 
     def cancel(self) -> None:
@@ -111,7 +111,7 @@ class WebhookDelivery:
         self._failed_at = math.inf
 
     def reload(self) -> None:
-        """Has it read its rows again, once the requests under way have ended."""
+        """Makes the delivery read its webhook's rows again, once the requests under way have ended."""
         self.is_removed = False
         self._until_changed.cancel()
 
@@ -137,12 +137,16 @@ class WebhookDelivery:
                 log.warning("webhook_paused", name=self._name, why=self._pause_reason)
 
     async def _is_reported_down(self, endpoint: Endpoint) -> bool:
-        """Reports from before its creation are about an earlier webhook of this name."""
+        """Whether a pusher has reported the receiver as down. Reports from before the webhook's creation are about an
+        earlier one of this name.
+        """
         statuses = await read_status(self._context.client, "webhook", self._name)
         return any(one.problem == "down" and (one.since or 0) >= endpoint.created for one in statuses)
 
     def _follow(self, endpoint: Endpoint | None) -> None:
-        """Forgets the old receiver's failures after a change of a setting, a retry, a pause or a resume."""
+        """Switches to the settings in ``endpoint``. After a change of a setting, a retry, a pause or a resume, it
+        forgets the old receiver's failures.
+        """
         if endpoint == self._endpoint:
             return
         if endpoint is not None:
@@ -222,13 +226,17 @@ class WebhookDelivery:
             pass  # its group is gone too
 
     async def _describe(self, log: str) -> dict[str, Any]:
-        """The group in ``log``. It waits for a log that is down, so that the others go on."""
+        """Returns the ``group_info`` of the webhook's group in ``log``. It waits for a log that is down, so that the
+        others go on.
+        """
         while True:
             with suppress(Unavailable):
                 return await self._context.client.log(log).ask("group_info", group=group_of(self._name))
 
     async def _next_job(self, jobs: Jobs) -> Job:
-        """A job that may be sent now. It is taken last, because only then is it certain that this pusher has it."""
+        """Waits until the webhook may send, and returns a job that may be sent now. The job is taken last, because only
+        then is it certain that this pusher has it.
+        """
         while True:
             while wait_s := self._flow.wait_s(trio.current_time()):
                 with trio.move_on_after(wait_s):

@@ -29,7 +29,9 @@ log = structlog.get_logger()
 
 
 class AttemptHistory:
-    """Deliveries never wait for it. If it can't write, it forgets the oldest attempts."""
+    """Records one webhook's attempts in the log, in the background. Deliveries never wait for it. If it can't write, it
+    forgets the oldest attempts.
+    """
 
     def __init__(self, client: Client, meter: Meter) -> None:
         self._client, self._report = client, meter.report
@@ -49,7 +51,7 @@ class AttemptHistory:
         self._unwritten.clear()
 
     async def run(self) -> None:
-        """Writes until cancelled."""
+        """Writes the attempts that were added, and deletes old ones, until cancelled."""
         while True:
             while not self._unwritten:
                 await self._added.park()

@@ -28,7 +28,9 @@ async def has_turn(describe: Describe, member: str) -> bool:
 
 
 async def wait_turn_lost(describe: Describe, member: str) -> None:
-    """That happens when a frozen pusher, whose turn another has taken, goes on."""
+    """Waits until another worker than ``member`` has the turn. That happens when a frozen pusher, whose turn another
+    has taken, goes on.
+    """
     while True:
         await trio.sleep(CHECK_S)
         if not await has_turn(describe, member):
