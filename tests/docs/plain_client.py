@@ -85,8 +85,47 @@ class Producer:
         return told
 
 
+class Trimmed(Exception):
+    """Retention has removed messages that were asked for. ``first_seq`` is the oldest that is left."""
+
+    def __init__(self, first_seq: int) -> None:
+        super().__init__(f"the messages before {first_seq} are gone")
+        self.first_seq = first_seq
+
+
+class Subscription:
+    """Reads as the page says: from ``seq`` on, without a gap. Another one can resume at ``position + 1``."""
+
+    REQUEST = 1
+
+    def __init__(self, client: PlainClient, filters: list[str], seq: int) -> None:
+        self._client = client
+        credit = {"credit_messages": 1_000, "credit_bytes": 1 << 20}
+        client.send(SUBSCRIBE, self.REQUEST, {"log": "main", "filters": filters, "start": {"seq": seq}, **credit})
+        subscribed, _ = self._receive(SUBSCRIBED)
+        if subscribed["next_seq"] > seq:
+            raise Trimmed(subscribed["next_seq"])
+        self.position = seq - 1
+
+    def next_push(self) -> list[tuple[int, int, str, bytes]]:
+        header, body = self._receive(PUSH)
+        assert header["prev"] == self.position, "a message may be missing"
+        messages = decode_push(header, body)
+        self.position = header["through"]
+        if header["messages"]:
+            self._client.send(CREDIT, self.REQUEST, {"credit_messages": header["messages"], "credit_bytes": len(body)})
+        return messages
+
+    def _receive(self, expected: int) -> tuple[dict[str, Any], bytes]:
+        kind, request, header, body = self._client.receive()
+        if kind == ERROR and header["code"] == "trimmed":
+            raise Trimmed(int(header["hint"]))
+        assert (kind, request) == (expected, self.REQUEST), header
+        return header, body
+
+
 def encode_run(topic: str, payloads: list[bytes]) -> bytes:
-    body = b"\0" + b"".join(struct.pack("<I", len(one)) for one in payloads) + b"".join(payloads)
+    body = b"\0" + b"".join(struct.pack("<I", len(payload)) for payload in payloads) + b"".join(payloads)
     rest = struct.pack("<BBHII", 1, 0, len(topic), len(payloads), len(body)) + topic.encode() + body
     return struct.pack("<II", len(rest) + 4, crc32c(rest)) + rest
 
@@ -114,4 +153,4 @@ def decode_push(header: dict[str, Any], body: bytes) -> list[tuple[int, int, str
             messages.append((seq + place, timestamp + place, topic, columns[start : start + size]))
             start += size
     assert header["crc"] == crc32c(*heads) and header["messages"] == len(messages)
-    return [one for one in messages if one[0] > header["prev"]]
+    return [(seq, *rest) for seq, *rest in messages if seq > header["prev"]]

@@ -4,15 +4,17 @@ else."""
 import hashlib
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import fields
 
 import pytest
 from docs.plain_client import PlainClient
 from support.docs.protocol_example import EXAMPLE, PAGE, example
+from support.waiting import until
 from wire.examples import EXAMPLES
 
 from docs import plain_client as plain
-from lanyinglog import errors
+from lanyinglog import errors, sync
 from lanyinglog.format.batch import BATCH_BYTES_MAX, DECODED_BYTES_MAX, MESSAGES_MAX, RUNS_MAX
 from lanyinglog.log.status import NodeStatus
 from lanyinglog.net.websocket import SUBPROTOCOL
@@ -167,6 +169,23 @@ def test_a_refused_batch_costs_no_other_one_and_doubles_none(client: PlainClient
         _, _, header, body = client.receive()
         seen += [payload for *_, payload in plain.decode_push(header, body)]
     assert seen == [b"%d" % place for place in range(8) if place != 2]
+
+
+def test_a_subscriber_that_resumes_notices_what_retention_has_removed(client: PlainClient, node_port: int):
+    producer = plain.Producer(client)
+    for number in range(1, 9):
+        producer.publish([[plain.encode_run("t", [b"%d" % number])]])
+    with sync.connect(f"127.0.0.1:{node_port}") as operator:
+        operator.set_retention(messages=3)
+        until(lambda: operator.status()[0]["first_seq"] == 6)
+
+    with closing(PlainClient("127.0.0.1", node_port)) as resuming, pytest.raises(plain.Trimmed) as trimmed:
+        plain.Subscription(resuming, ["t"], 2)
+    subscription = plain.Subscription(client, ["t"], trimmed.value.first_seq)
+    seen = []
+    while subscription.position < 8:
+        seen += [payload for *_, payload in subscription.next_push()]
+    assert seen == [b"6", b"7", b"8"]
 
 
 def test_a_damaged_header_costs_the_connection_and_says_so(client: PlainClient):

@@ -1,8 +1,7 @@
 """The parts of the manual that are generated from the code.
 
 Most are committed: a page has each between two comments, and `renew` rewrites what is between them. For the reference
-of the routes, the protocol's example and the benchmarks' tables, a page has only a placeholder line, which `expand`
-replaces on the site.
+of the routes and the benchmarks' tables, a page has only a placeholder line, which `expand` replaces on the site.
 """
 
 from __future__ import annotations
