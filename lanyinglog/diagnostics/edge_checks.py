@@ -19,15 +19,15 @@ CLIENTS_SHARE_MAX = 0.8
 
 def edge_findings(edges: Sequence[EdgeRow], nodes: Sequence[NodeReport], now_s: float) -> list[Finding]:
     """Runs all health checks of ``edges``, and returns their findings. ``now_s`` is the time since the epoch."""
-    found = [one for edge in edges for one in check_edge(edge)]
+    found = [finding for edge in edges for finding in check_edge(edge)]
     running = [edge for edge in edges if edge.get("version") and edge["state"] != "vanished"]
     found += [*_check_names(running), *_check_versions(running, nodes)]
     if edges and not found and len(running) == len(edges):
         count = "the edge serves" if len(edges) == 1 else f"all {len(edges)} edges serve"
-        found.append(Finding("edges", None, True, f"{count}; clients: {sum(one['clients'] or 0 for one in edges):,}"))
+        found.append(Finding("edges", None, True, f"{count}; clients: {sum(edge['clients'] or 0 for edge in edges):,}"))
     ends = [(edge["node"], edge["certificate_ends"]) for edge in running if edge["certificate_ends"] is not None]
     certificates = (certificate_finding(name, "", (at - now_s) / 86_400) for name, at in ends)
-    return found + [one for one in certificates if one.advice]
+    return found + [finding for finding in certificates if finding.advice]
 
 
 def check_edge(edge: EdgeRow) -> Iterator[Finding]:

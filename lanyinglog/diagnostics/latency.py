@@ -45,9 +45,9 @@ def breakdown(reports: Sequence[NodeReport]) -> dict[str, Any] | None:
     stages = {name: _combined(name, reports) for name in STAGES}
     if stages["queue"]["ms"] is None:
         return None
-    blamed = _bottleneck({name: one["ms"] or 0.0 for name, one in stages.items()})
+    blamed = _bottleneck({name: stage["ms"] or 0.0 for name, stage in stages.items()})
     node, ms = stages[blamed]["node"], stages[blamed]["ms"]
-    trip_ms = _trip_ms(next(one.status for one in reports if one.node == node))
+    trip_ms = _trip_ms(next(report.status for report in reports if report.node == node))
     cause = "distance" if blamed == "raft" and 2 * trip_ms > ms else blamed
     found, advice = (template.format(node=node, trip_ms=trip_ms) for template in CAUSES[cause])
     return {"stages": stages, "blamed": blamed, "found": found, "advice": advice}
@@ -57,13 +57,15 @@ def _combined(stage: str, reports: Sequence[NodeReport]) -> dict[str, Any]:
     """Combines a stage over all nodes: the mean ``ms``, the highest p99 ``ms_99``, and the ``node`` that spent the most
     time in it. All are None if no message passed through it.
     """
-    measured = [(one.health["stages"][stage], one.node) for one in reports if stage in one.health.get("stages", {})]
+    measured = [
+        (report.health["stages"][stage], report.node) for report in reports if stage in report.health.get("stages", {})
+    ]
     if not measured:
         return dict.fromkeys(("ms", "ms_99", "node"))
-    spent = [(one["count"] * one["ms"], node) for one, node in measured]
+    spent = [(timing["count"] * timing["ms"], node) for timing, node in measured]
     return {
-        "ms": round(sum(ms for ms, _ in spent) / sum(one["count"] for one, _ in measured), 3),
-        "ms_99": max(one["ms_99"] for one, _ in measured),
+        "ms": round(sum(ms for ms, _ in spent) / sum(timing["count"] for timing, _ in measured), 3),
+        "ms_99": max(timing["ms_99"] for timing, _ in measured),
         "node": max(spent)[1],
     }
 

@@ -35,7 +35,9 @@ class SurveyedLog:
 def addresses_by_log(nodes: Sequence[NodeReport]) -> dict[str, list[str]]:
     """The client addresses of the processes of each log other than ``main``, sorted by the logs' names."""
     found: dict[str, list[str]] = {}
-    for process in (one for node in nodes for one in node.health.get("logs", ()) if one["state"] != "unknown"):
+    for process in (
+        process for node in nodes for process in node.health.get("logs", ()) if process["state"] != "unknown"
+    ):
         found.setdefault(process["log"], []).extend(filter(None, [process["client"]]))
     return {name: found[name] for name in sorted(found, key=lambda name: (name.partition(".")[0], len(name), name))}
 
@@ -45,10 +47,10 @@ def surveyed_log(
 ) -> SurveyedLog:
     """The state of the log ``name``. ``reports`` are those of its processes, and ``nodes`` those of ``main``."""
     processes = {
-        node.node: one
+        node.node: process
         for node in nodes
-        for one in node.health.get("logs", ())
-        if one["log"] == name and one["state"] != "unknown"
+        for process in node.health.get("logs", ())
+        if process["log"] == name and process["state"] != "unknown"
     }
     rows = {row["node"]: row for row in rows_from(reports, silent)}
     for node, process in processes.items():

@@ -30,26 +30,26 @@ def mqtt_findings(reports: Sequence[NodeReport]) -> Iterator[tuple[str | None, s
     """Checks the MQTT sessions and ports of the nodes, and yields the node, text and advice of each finding. There is
     none while the log has no MQTT session.
     """
-    known = {one.node: one.health["mqtt"] for one in reports if one.health.get("mqtt")}
-    sessions = max((one["sessions"] for one in known.values()), default=0)
+    known = {report.node: report.health["mqtt"] for report in reports if report.health.get("mqtt")}
+    sessions = max((mqtt["sessions"] for mqtt in known.values()), default=0)
     if not sessions:
         return
-    connected = sum(one["connections"] for one in known.values())
-    if any(one.health.get("edges") for one in reports):  # only the log knows of their clients
-        connected = max(one["sessions_online"] for one in known.values())
+    connected = sum(mqtt["connections"] for mqtt in known.values())
+    if any(report.health.get("edges") for report in reports):  # only the log knows of their clients
+        connected = max(mqtt["sessions_online"] for mqtt in known.values())
     found = f"sessions: {sessions:,}, connected: {connected:,}"
     if sessions >= SESSIONS_SHARE_MAX * SESSIONS_MAX:
         advice = f"remove those that no client resumes ({command('mqtt list')}), or have clients set a shorter expiry"
         yield None, f"{found}; at {SESSIONS_MAX:,} sessions new clients are refused", advice
     else:
         yield None, found, None
-    listening = {node for node, one in known.items() if one["address"] or one["tls_address"]}
-    for node, one in known.items():
+    listening = {node for node, mqtt in known.items() if mqtt["address"] or mqtt["tls_address"]}
+    for node, mqtt in known.items():
         if listening and node not in listening:
             advice = "set mqtt_listen or mqtt_tls_listen, or free that port, and restart the node"
             yield node, "it has no MQTT port, so clients of the other nodes can't fail over to it", advice
-        if one["gaps"]:
-            yield node, *describe_gaps(one["gaps"], "node")
+        if mqtt["gaps"]:
+            yield node, *describe_gaps(mqtt["gaps"], "node")
 
 
 def merge_refusals(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:

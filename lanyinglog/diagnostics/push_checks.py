@@ -63,10 +63,12 @@ def _check_senders(groups: Sequence[GroupRow]) -> Iterator[Finding]:
 
 def check_releases(workers: Sequence[WorkerRow]) -> Iterator[Finding]:
     """Names the pushers of 0.2.0 among ``workers``, which are those of the planner or the broadcaster."""
-    older = sorted({one["address"] for one in workers if one["address"] and not is_current_worker(one["member"])})
+    older = sorted(
+        {worker["address"] for worker in workers if worker["address"] and not is_current_worker(worker["member"])}
+    )
     if not older:
         return
-    if any(is_current_worker(one["member"]) for one in workers):
+    if any(is_current_worker(worker["member"]) for worker in workers):
         effect = "Such a pusher gets notifications only while no newer one runs"
     else:
         effect = "Notifications and broadcasts with newer fields wait, with all that follow them for the same user"
@@ -109,32 +111,34 @@ def drill_finding() -> Finding:
 
 def check_webhooks(webhooks: Sequence[WebhookInfo]) -> Iterator[Finding]:
     """Reports each webhook that is paused or can't deliver. `check_groups` reports their dead letters."""
-    for one in webhooks:
-        if one.why == "paused":
-            advice = f"{command('webhook resume', one.name)}, or {command('webhook remove', one.name)}"
-            yield Finding("webhook", None, False, f"{one.name}: {one.words}", advice)
-        elif one.needs_attention and one.why != "no_pusher":
-            advice = _ADVICE.get(one.why, f"check the receiver, then run {command('webhook test', one.name)}")
-            yield Finding("webhook", None, False, f"{one.name}: {one.words}", advice)
-    if webhooks and not any(one.needs_attention or one.why == "paused" for one in webhooks):
+    for webhook in webhooks:
+        if webhook.why == "paused":
+            advice = f"{command('webhook resume', webhook.name)}, or {command('webhook remove', webhook.name)}"
+            yield Finding("webhook", None, False, f"{webhook.name}: {webhook.words}", advice)
+        elif webhook.needs_attention and webhook.why != "no_pusher":
+            advice = _ADVICE.get(webhook.why, f"check the receiver, then run {command('webhook test', webhook.name)}")
+            yield Finding("webhook", None, False, f"{webhook.name}: {webhook.words}", advice)
+    if webhooks and not any(webhook.needs_attention or webhook.why == "paused" for webhook in webhooks):
         yield Finding("webhook", None, True, f"no receiver is down, of {len(webhooks)}")
 
 
 def check_reports(statuses: Sequence[DeliveryStatus]) -> Iterator[Finding]:
     """Reports the problems that pushers have with providers, and with their own components."""
-    for one in statuses:
-        yield from (Finding("provider", None, True, str(quota)) for quota in one.quotas)
-        if one.problem is not None and one.kind == "provider":
+    for status in statuses:
+        yield from (Finding("provider", None, True, str(quota)) for quota in status.quotas)
+        if status.problem is not None and status.kind == "provider":
             advice = "check the provider's settings and status; its notifications wait until their TTL ends"
-            yield Finding("provider", None, False, f"{one.name} is {one.problem}: {one.detail}", advice)
-        elif one.kind == "provider" and one.success_rate is not None:
-            yield _check_success(one)
-        elif one.problem is not None and one.kind != "webhook":
-            found = f"its {one.kind} {one.name} is {one.problem}: {one.detail}"
-            yield Finding("pusher", None, False, found, f"read the log of the pusher on {', '.join(one.pushers)}")
+            yield Finding("provider", None, False, f"{status.name} is {status.problem}: {status.detail}", advice)
+        elif status.kind == "provider" and status.success_rate is not None:
+            yield _check_success(status)
+        elif status.problem is not None and status.kind != "webhook":
+            found = f"its {status.kind} {status.name} is {status.problem}: {status.detail}"
+            yield Finding("pusher", None, False, found, f"read the log of the pusher on {', '.join(status.pushers)}")
     # The planner and the limiter fail nothing else, and `notify` can't tell its caller.
     if failed := sum(
-        one.counts.get("failed", 0) for one in statuses if one.name in _RENDERERS and one.kind == "component"
+        status.counts.get("failed", 0)
+        for status in statuses
+        if status.name in _RENDERERS and status.kind == "component"
     ):
         found = f"a template could not be rendered for {failed:,} of the last hour's notifications"
         receipts = command("subscribe", "$push.receipts", options=("--from", "-1h"))

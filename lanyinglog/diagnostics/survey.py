@@ -93,7 +93,9 @@ async def _survey_log(
     question: Question,
     is_brief: bool,
 ) -> SurveyedLog:
-    servers = Servers([parse_address("client", one) for one in addresses], log=name, timing=main.timing, tls=main.tls)
+    servers = Servers(
+        [parse_address("client", address) for address in addresses], log=name, timing=main.timing, tls=main.tls
+    )
     try:
         answers, silent = await ask_each(servers, question, timeout, is_brief=is_brief)
     except Unavailable:
@@ -110,7 +112,7 @@ def all_rows(main: Sequence[NodeRow], found: ClusterSurvey) -> list[NodeRow | Ed
 def rows_by_log(rows: Iterable[NodeRow | EdgeRow]) -> dict[str, list[NodeRow]]:
     """Groups the nodes' ``rows`` from `all_rows` by their log, and leaves out the edges."""
     logs: dict[str, list[NodeRow]] = {}
-    for row in (cast(NodeRow, one) for one in rows if one["role"] != EDGE_ROLE):
+    for row in (cast(NodeRow, row) for row in rows if row["role"] != EDGE_ROLE):
         logs.setdefault(row.get("log", MAIN), []).append(row)
     return logs
 
@@ -124,4 +126,4 @@ def all_findings(main: Sequence[NodeRow], found: ClusterSurvey) -> list[Finding]
     of_nodes = [] if found.through_edge else [*findings(main, found.reports), *check_held_level(found.reports)]
     of_edges = edge_findings(found.edges, found.reports, time.time())
     of_others = [*log_findings(main, found.reports, found.logs), *of_edges]
-    return [*of_nodes, *sorted(of_others, key=lambda one: one.check == "spare")]  # failures before mere risks
+    return [*of_nodes, *sorted(of_others, key=lambda finding: finding.check == "spare")]  # failures before mere risks

@@ -25,18 +25,24 @@ def check_usage(limits: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     for limit in limits:
         unit, used, most = limit["limit"], limit["used"], limit["max"]
         percent_max = FLEET_PERCENT_MAX if unit in _OF_FLEETS else HELD_PERCENT_MAX
-        large = [one for one in limit["users"] if 100 * one["held"] >= percent_max * most]
+        large = [holder for holder in limit["users"] if 100 * holder["held"] >= percent_max * most]
         if unit in _NEVER_FULL:
             continue
-        for one in large:
-            who = "clients without a token hold" if one["user"] is None else f"{one['user']} of key {one['key']} holds"
-            options = () if one["user"] is None else ("--user", one["user"])
-            advice = f"if that is abuse, remove it: {command('key free', one['key'], options=options)}"
-            if one["user"] is not None and "MQTT" not in unit:
+        for holder in large:
+            who = (
+                "clients without a token hold"
+                if holder["user"] is None
+                else f"{holder['user']} of key {holder['key']} holds"
+            )
+            options = () if holder["user"] is None else ("--user", holder["user"])
+            advice = f"if that is abuse, remove it: {command('key free', holder['key'], options=options)}"
+            if holder["user"] is not None and "MQTT" not in unit:
                 advice += "; a program of your own needs a key of its own, with --backend"
-            elif one["user"] is not None and unit in _OF_FLEETS:
+            elif holder["user"] is not None and unit in _OF_FLEETS:
                 advice += "; otherwise divide the devices among several users, because one may hold only half"
-            yield Finding("shared limits", None, False, f"{who} {one['held']:,} of the log's {most:,} {unit}", advice)
+            yield Finding(
+                "shared limits", None, False, f"{who} {holder['held']:,} of the log's {most:,} {unit}", advice
+            )
         if not large and 100 * used >= USED_PERCENT_MAX * most:
             advice = f"remove what is not needed; {command('key usage')} shows the users who hold the most"
             yield Finding("shared limits", None, False, f"{used:,} of the log's {most:,} {unit} are used", advice)

@@ -36,7 +36,7 @@ def pages(monitor: EdgeMonitor, stop: trio.Event, *, is_parent: bool) -> Pages:
 
     async def metrics() -> Response:
         results = await monitor.ask_all("metrics")
-        answered = {number: one for number, one in results.items() if not isinstance(one, Unavailable)}
+        answered = {number: result for number, result in results.items() if not isinstance(result, Unavailable)}
         parent = render(of_this_process() if is_parent else (), process="parent")
         return joined([render(_of_edge(monitor, answered)), parent, *answered.values()])
 
@@ -68,7 +68,9 @@ def _of_clients(context: ServerContext) -> Iterator[Metric]:
 
 
 def _of_feeds(context: ServerContext) -> Iterator[Metric]:
-    feeds = [one.remote.reader.statistics() for one in (context, *context.logs.contexts) if one.remote is not None]
+    feeds = [
+        served.remote.reader.statistics() for served in (context, *context.logs.contexts) if served.remote is not None
+    ]
 
     def by_log(field: str) -> dict[str, float]:
         return {feed.log: value for feed in feeds if (value := getattr(feed, field)) is not None}
@@ -83,9 +85,9 @@ def _of_edge(monitor: EdgeMonitor, answered: Mapping[int, Rendered]) -> Iterator
     yield InfoMetricFamily(
         "lanyinglog_edge", "Has the labels edge and version.", {"edge": monitor.name, "version": __version__}
     )
-    up = {str(one.number): one.number in answered for one in monitor.processes}
+    up = {str(process.number): process.number in answered for process in monitor.processes}
     yield gauges("edge_process_up", "1 if the process has answered this scrape.", "process", up)
-    restarts = {str(one.number): one.restarts for one in monitor.processes}
+    restarts = {str(process.number): process.restarts for process in monitor.processes}
     yield counters("edge_process_restarts", "Restarts of the process.", "process", restarts)
     if (ends := monitor.certificate_ends()) is not None:
         yield gauge("certificate_end_time_seconds", "Certificate expiry (Unix time).", ends)

@@ -105,8 +105,8 @@ class EdgeMonitor:
         `wire.monitoring.EDGE_REPORT`.
         """
         config, results = self._config, await self.ask_all("figures")
-        figures = [one for one in results.values() if not isinstance(one, Unavailable)]
-        serving = [one for one in figures if one["problem"] is None]
+        figures = [result for result in results.values() if not isinstance(result, Unavailable)]
+        serving = [process for process in figures if process["problem"] is None]
         self._has_served |= len(serving) == len(results)
         addresses = {"client": config.client_listen, "web": config.web_listen}
         addresses["mqtt"] = config.mqtt_listen or config.mqtt_tls_listen
@@ -115,19 +115,21 @@ class EdgeMonitor:
             "edge": self.name,
             "version": __version__,
             **{key: address and str(address) for key, address in addresses.items()},
-            "follows": next((one["follows"] for one in serving), None),
+            "follows": next((process["follows"] for process in serving), None),
             "pid": os.getpid(),
             "since": int(self._since),
             "processes": len(results),
             "serving": len(serving),
             "restarts": sum(process.restarts for process in self.processes),
-            "clients": sum(one["clients"] for one in figures),
+            "clients": sum(process["clients"] for process in figures),
             "clients_max": len(results) * _clients_max(config),
-            "mqtt_gaps": sum(one["mqtt_gaps"] for one in figures),
-            "last_seq": min((one["last_seq"] for one in serving), default=None),
+            "mqtt_gaps": sum(process["mqtt_gaps"] for process in figures),
+            "last_seq": min((process["last_seq"] for process in serving), default=None),
             "certificate_ends": None if ends is None else int(ends),
-            "expiring_clients": sorted({name for one in figures for name in one.get("expiring", ())})[:PROBLEMS_MAX],
-            "stuck": list({row["task"]: row for one in figures for row in one.get("stuck", ())}.values()),
+            "expiring_clients": sorted({name for process in figures for name in process.get("expiring", ())})[
+                :PROBLEMS_MAX
+            ],
+            "stuck": list({row["task"]: row for process in figures for row in process.get("stuck", ())}.values()),
             "problems": _problems(results),
             "stopping": False,
         }
@@ -146,7 +148,7 @@ class EdgeMonitor:
     async def _page_of(self, name: str, after: str | None) -> Page:
         first, _, number = (after or "").partition(" ")
         found: Page = {"rows": [], "more": False}
-        for process in (one for one in self.processes if f"{one.number:03}" >= first):
+        for process in (process for process in self.processes if f"{process.number:03}" >= first):
             own = f"{process.number:03}"
             page = await _ask(process, name, {"after": int(number) if own == first and number.isdecimal() else 0})
             if isinstance(page, Unavailable):
@@ -176,8 +178,13 @@ async def _ask(process: WatchedProcess, name: str, arguments: Mapping[str, objec
 
 def _problems(results: Mapping[int, Any]) -> list[str]:
     """Why processes do not serve. A reason that all of them have is given once."""
-    whys = {number: one.message if isinstance(one, Unavailable) else one["problem"] for number, one in results.items()}
+    whys = {
+        number: result.message if isinstance(result, Unavailable) else result["problem"]
+        for number, result in results.items()
+    }
     found = [f"process {number}: {why}" for number, why in whys.items() if why]
     if found and len(set(whys.values())) == 1:
         found = [next(iter(whys.values()))]
-    return [one.encode(errors="replace")[:NAME_BYTES_MAX].decode(errors="ignore") for one in found[:PROBLEMS_MAX]]
+    return [
+        problem.encode(errors="replace")[:NAME_BYTES_MAX].decode(errors="ignore") for problem in found[:PROBLEMS_MAX]
+    ]

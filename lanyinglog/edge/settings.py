@@ -97,7 +97,7 @@ def _parse_name(key: str, value: Any) -> str:
 
 def _parse_servers(key: str, value: Any) -> tuple[Address, ...]:
     parts = value if isinstance(value, list) else [value]
-    if not all(isinstance(one, str) for one in parts):
+    if not all(isinstance(part, str) for part in parts):
         raise ConfigError(f"{key} must be a list of host:port, not {value!r}")
     return parse_addresses(key, ",".join(parts), default_port=CLIENT_PORT)
 

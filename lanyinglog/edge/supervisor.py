@@ -112,8 +112,10 @@ class EdgeSupervisor:
 
     async def _run_once(self, child: Child, relay: Path, stop: trio.Event) -> str:
         """Starts the child, waits until it exits, freezes or is stopped, and returns how it has ended."""
-        listeners = {key: [one.fileno() for one in found] for key, found in child.sockets.items()}
-        start = partial(ChildProcess, _PROGRAM, pass_fds=[one for found in listeners.values() for one in found])
+        listeners = {key: [listener.fileno() for listener in found] for key, found in child.sockets.items()}
+        start = partial(
+            ChildProcess, _PROGRAM, pass_fds=[descriptor for found in listeners.values() for descriptor in found]
+        )
         try:
             process = await trio.to_thread.run_sync(start)  # or many starts in a row would hold up the feed
         except OSError as error:

@@ -32,7 +32,9 @@ class Assignment(NamedTuple):
 def main() -> None:
     assignment: Assignment = pickle.load(sys.stdin.buffer)
     configure_logging(assignment.config.log_format, process=assignment.number)
-    sockets = {key: [socket.socket(fileno=one) for one in found] for key, found in assignment.listeners.items()}
+    sockets = {
+        key: [socket.socket(fileno=descriptor) for descriptor in found] for key, found in assignment.listeners.items()
+    }
     process = EdgeProcess(assignment.config, sockets, number=assignment.number, relay=assignment.relay)
     sys.exit(run_until_stopped(partial(_serve, process, assignment, int(sys.argv[1]))))
 

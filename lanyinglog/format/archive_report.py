@@ -139,7 +139,7 @@ class ArchiveReport:
         """Reads a report from the value of its row. Returns None for a row that no archiver wrote."""
         try:
             row = json.loads(value)
-            every_s, base_every_s, keep_s = (row["schedule"][one.name] for one in fields(Schedule))
+            every_s, base_every_s, keep_s = (row["schedule"][field.name] for field in fields(Schedule))
             schedule = Schedule(float(every_s), float(base_every_s), None if keep_s is None else float(keep_s))
             times = {log: int(time) for log, time in row["times"].items()}
             waiting = [str(log) for log in row["without_base"]]

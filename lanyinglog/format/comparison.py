@@ -57,21 +57,21 @@ AskChecksum = Callable[[int, int], Awaitable[RangeChecksum]]
 """Asks one copy about the range from a first to a last entry."""
 
 
-async def first_difference(one: AskChecksum, other: AskChecksum) -> Difference | None:
+async def first_difference(ask_ours: AskChecksum, ask_theirs: AskChecksum) -> Difference | None:
     """Where the copies begin to differ, or None. Only what both keep is compared. `Busy` if one can't read it."""
     for share in _LEFT_OUT_SHARES:
-        ours, theirs = await one(0, 0), await other(0, 0)
+        ours, theirs = await ask_ours(0, 0), await ask_theirs(0, 0)
         first, last = max(ours.first_index, theirs.first_index), min(ours.commit, theirs.commit)
         if first > last:
             return None
         with suppress(Busy):
-            return await _bisect(one, other, first + int(share * (last - first)), last)
+            return await _bisect(ask_ours, ask_theirs, first + int(share * (last - first)), last)
     raise Busy("entries were trimmed meanwhile, or are damaged")
 
 
-async def _bisect(one: AskChecksum, other: AskChecksum, first: int, last: int) -> Difference | None:
+async def _bisect(ask_ours: AskChecksum, ask_theirs: AskChecksum, first: int, last: int) -> Difference | None:
     async def difference(through: int) -> Difference | None:
-        ours, theirs = await one(first, through), await other(first, through)
+        ours, theirs = await ask_ours(first, through), await ask_theirs(first, through)
         if not (ours.checksum and theirs.checksum):
             raise Busy(f"the entries {first} to {through} can't be read")
         if (ours.checksum, ours.seq) == (theirs.checksum, theirs.seq):

@@ -201,7 +201,7 @@ def content_fields(row: Mapping[str, Any], name: str) -> tuple[bytes | None, Map
     headers = _headers_field(row)
     if not isinstance(row.get(name), dict | list):
         return bytes_field(row, name), headers
-    if not any(one.lower() == CONTENT_TYPE for one in headers):
+    if not any(name.lower() == CONTENT_TYPE for name in headers):
         headers = {**headers, CONTENT_TYPE: JSON}
     return bytes_field({**row, name: json_payloads.encode(row[name], name)}, name), headers
 

@@ -35,12 +35,12 @@ Lineage = tuple[Era, ...]
 """The eras of one log, the oldest first."""
 
 
-def shared_through(one: Sequence[Era], other: Sequence[Era]) -> int:
+def shared_through(ours: Sequence[Era], theirs: Sequence[Era]) -> int:
     """The last seq up to which two histories are identical: `SEQ_MAX` if they end in the same era, 0 if unrelated."""
-    indexes = {era.id: index for index, era in enumerate(other)}
-    for index in range(len(one) - 1, -1, -1):
-        if one[index].id in indexes:
-            nexts = (*one[index + 1 : index + 2], *other[indexes[one[index].id] + 1 :][:1])
+    indexes = {era.id: index for index, era in enumerate(theirs)}
+    for index in range(len(ours) - 1, -1, -1):
+        if ours[index].id in indexes:
+            nexts = (*ours[index + 1 : index + 2], *theirs[indexes[ours[index].id] + 1 :][:1])
             return min((era.first_seq - 1 for era in nexts), default=SEQ_MAX)
     return 0
 
@@ -58,15 +58,15 @@ def shared_with(known: Lineage | None, reported: Lineage) -> int | None:
     return shared_through(known or reported[:1], reported)
 
 
-def continues(one: Sequence[Era], other: Sequence[Era]) -> bool:
-    """Whether the history ``other`` was restored from a backup of ``original``, while that was in its present era."""
-    return bool(one) and one[-1].id in {era.id for era in other[:-1]}
+def continues(original: Sequence[Era], successor: Sequence[Era]) -> bool:
+    """Whether ``successor`` was restored from a backup of the history ``original``, taken in its present era."""
+    return bool(original) and original[-1].id in {era.id for era in successor[:-1]}
 
 
-def has_split(one: Sequence[Era], other: Sequence[Era]) -> bool:
+def has_split(ours: Sequence[Era], theirs: Sequence[Era]) -> bool:
     """Whether two histories share an era, after which each has begun another."""
-    ours, theirs = {era.id for era in one}, {era.id for era in other}
-    return bool(ours & theirs) and one[-1].id not in theirs and other[-1].id not in ours
+    our_ids, their_ids = {era.id for era in ours}, {era.id for era in theirs}
+    return bool(our_ids & their_ids) and ours[-1].id not in their_ids and theirs[-1].id not in our_ids
 
 
 def parse_position(text: str) -> tuple[int, Lineage]:

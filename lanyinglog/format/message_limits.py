@@ -105,7 +105,7 @@ def _check_body(body: memoryview, topic: str, count: int, topic_bytes: int, read
         raise BadBatch(f"a run's columns add up to {values_at + values_bytes} bytes, its body has {len(body)}")
     if topic_bytes + values_bytes > MESSAGE_BYTES_MAX and not _are_short(lengths, without_key):
         columns = [lengths[at : at + count] for at in range(0, len(lengths), count)]
-        largest = max(map(sum, zip(*([one % NO_KEY for one in column] for column in columns), strict=True)))
+        largest = max(map(sum, zip(*([length % NO_KEY for length in column] for column in columns), strict=True)))
         if topic_bytes + largest > MESSAGE_BYTES_MAX:
             raise _too_large(topic, topic_bytes + largest)
     if body[0] & COLUMN_HEADERS:

@@ -179,7 +179,7 @@ class StoredSession(NamedTuple):
             subscriptions=tuple(map(StoredSubscription._make, plain.subscriptions)),
             inbound=tuple(plain.inbound),
             outbound=tuple(map(OutboundPacket._make, plain.outbound)),
-            logs=tuple(LogPosition._make((*one[:-1], tuple(map(tuple, one[-1])))) for one in logs),
+            logs=tuple(LogPosition._make((*position[:-1], tuple(map(tuple, position[-1])))) for position in logs),
             acknowledged=tuple(map(Acknowledged._make, plain.acknowledged)),
         )
 

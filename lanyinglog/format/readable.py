@@ -41,11 +41,13 @@ def _readable_run(found: re.Match[str]) -> str:
     except UnicodeDecodeError:
         return found[0]
     shown: list[str] = []
-    for one in characters:
+    for character in characters:
         # A mark would otherwise attach itself to a dot, or to an escape.
         kinds = "LNM" if shown and len(shown[-1]) == 1 else "LN"
-        is_shown = one in _BRACKETS or (unicodedata.category(one)[0] in kinds and not _MISLEADING.match(one))
-        shown.append(one if is_shown else quote(one))
+        is_shown = character in _BRACKETS or (
+            unicodedata.category(character)[0] in kinds and not _MISLEADING.match(character)
+        )
+        shown.append(character if is_shown else quote(character))
     return "".join(shown)
 
 
@@ -71,7 +73,7 @@ def spelling_in(rights: Iterable[str], typed: str) -> str | None:
     if typed.isascii():
         return None
     spellings = (_spelling_for(right.split("."), typed.split(".")) for right in rights)
-    return max((one for one in spellings if one and one != typed), key=len, default=None)
+    return max((spelling for spelling in spellings if spelling and spelling != typed), key=len, default=None)
 
 
 def _spelling_for(right: list[str], tokens: list[str]) -> str | None:

@@ -41,7 +41,7 @@ _REFUSED = {
 """What no name of a user or a room has. Code points are listed, because classes such as "printable" grow with the
 interpreter's version of Unicode. The last come from copying text, and would make a second name that looks like the
 first. ``web/sdk/rooms.ts`` has the same list, and a test compares the two."""
-_ANY_REFUSED = re.compile("|".join(one.pattern for one in _REFUSED.values()))
+_ANY_REFUSED = re.compile("|".join(refused.pattern for refused in _REFUSED.values()))
 
 
 def _check_characters(noun: str, name: str) -> None:

@@ -63,14 +63,14 @@ class LogRoute:
     def of(cls, row: Mapping[str, Any]) -> LogRoute:
         """Builds a route from the fields that `as_dict` gives. Other keys are ignored. Raises `ProtocolError`."""
         try:
-            values = {one.name: row[one.name] for one in fields(cls) if one.name in row}
+            values = {field.name: row[field.name] for field in fields(cls) if field.name in row}
             route = cls(**values | {"filters": tuple(row["filters"]), "nodes": tuple(row.get("nodes", ()))})
             check_route_filters(route.filters, route.parts)
             numbers = (route.part, route.parts, route.since, route.port_offset)
             if (
                 _NAME_OR_PART.fullmatch(route.name)
-                and all(type(one) is int and one >= 0 for one in numbers)
-                and all(type(one) is str for one in (route.id, *route.nodes))
+                and all(type(number) is int and number >= 0 for number in numbers)
+                and all(type(text) is str for text in (route.id, *route.nodes))
                 and route.part < route.parts <= LOGS_MAX
             ):
                 return route
@@ -99,7 +99,7 @@ class Routes:
             if sorted(found) != list(range(route.parts)):
                 raise ProtocolError(f"the routes lack a part of the log {route.base_name}")
             for tokens in (pattern.split(".") for pattern in route.filters if route.part == 0):
-                self._by_token.setdefault(tokens[0], []).append((tokens, tuple(found[one] for one in sorted(found))))
+                self._by_token.setdefault(tokens[0], []).append((tokens, tuple(found[part] for part in sorted(found))))
 
     @classmethod
     def of(cls, answer: Mapping[str, Any]) -> Routes:
@@ -180,7 +180,7 @@ class Routes:
     def _logs_of(self, asked: list[str]) -> Iterator[str]:
         is_open = asked[0] in ("*", ">")
         lists = self._by_token.values() if is_open else [self._by_token.get(asked[0], [])]
-        met = [(pattern, logs) for one in lists for pattern, logs in one if _overlap(pattern, asked)]
+        met = [(pattern, logs) for candidates in lists for pattern, logs in candidates if _overlap(pattern, asked)]
         for pattern, logs in met:
             at = pattern.index("*") if len(logs) > 1 else len(asked)
             is_fixed = at < len(asked) and asked[at] not in ("*", ">")
@@ -230,18 +230,18 @@ def part_of(token: str, parts: int) -> int:
     return int(google_crc32c.value(token.encode(errors="replace")) % parts)
 
 
-def overlap(one: str, other: str) -> bool:
+def overlap(first: str, second: str) -> bool:
     """Whether a topic exists that matches both filters. It does not know that wildcards skip reserved topics."""
-    return _overlap(one.split("."), other.split("."))
+    return _overlap(first.split("."), second.split("."))
 
 
-def _overlap(one: Sequence[str], other: Sequence[str]) -> bool:
-    for left, right in zip(one, other, strict=False):
+def _overlap(first: Sequence[str], second: Sequence[str]) -> bool:
+    for left, right in zip(first, second, strict=False):
         if left == ">" or right == ">":
             return True
         if left != right and left != "*" and right != "*":
             return False
-    return len(one) == len(other)
+    return len(first) == len(second)
 
 
 def _is_covered(asked: list[str], patterns: Sequence[list[str]]) -> bool:

@@ -48,7 +48,7 @@ def _of_state(driver: Driver) -> dict[str, tuple[int, int]]:
     del shared["producers"]  # the oldest make room for new ones
     return shared | {
         "tables": (len(tables), TABLES_MAX),
-        "bytes of rows": (sum(one.bytes for one in tables.values()), TABLES_BYTES_MAX),
+        "bytes of rows": (sum(table.bytes for table in tables.values()), TABLES_BYTES_MAX),
         "keys": (len(access.keys), KEYS_MAX),
         "logins": (len(access.logins), LOGINS_MAX),
         "revocations": (revocations_in_force(access, time.time_ns()), REVOKED_MAX),
@@ -61,6 +61,7 @@ def revocations_in_force(access: Access, now_ns: int) -> int:
     """Estimates the revocations whose tokens may still be valid, from a sample. A full table drops the others."""
     step = len(access.revocations) // SAMPLED_MAX + 1
     return step * sum(
-        (one.times_ns[0] + access.keys[key].life_s * 10**9 if key in access.keys else one.until_ns) >= now_ns
-        for (key, _), one in islice(access.revocations.items(), 0, None, step)
+        (revocation.times_ns[0] + access.keys[key].life_s * 10**9 if key in access.keys else revocation.until_ns)
+        >= now_ns
+        for (key, _), revocation in islice(access.revocations.items(), 0, None, step)
     )

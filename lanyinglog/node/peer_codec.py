@@ -70,22 +70,24 @@ def _encoded(message: PeerMessage) -> Sequence[bytes]:
     return (b"".join((head, *body)),)
 
 
-def _encode_append(one: Append) -> bytes:
-    (entry,), (a, b, c, d, e) = one.entries, _APPEND_KEYS
-    header = _APPEND.pack(a, one.term, b, one.number, c, one.prev_index, d, one.prev_term, e, one.commit)
+def _encode_append(append: Append) -> bytes:
+    (entry,), (a, b, c, d, e) = append.entries, _APPEND_KEYS
+    header = _APPEND.pack(a, append.term, b, append.number, c, append.prev_index, d, append.prev_term, e, append.commit)
     body = _ENTRY.pack(entry.index, entry.term, entry.crc, len(entry.command)) + entry.command
     return encode_packed_head(Append.kind, 0, header, len(body)) + body
 
 
-def _encode_appended(one: Appended) -> bytes:
+def _encode_appended(reply: Appended) -> bytes:
     a, b, c, d, e = _APPENDED_KEYS
-    header = _APPENDED.pack(a, one.term, b, one.number, c, one.match, d, one.next, e, _TRUE if one.watched else _FALSE)
+    header = _APPENDED.pack(
+        a, reply.term, b, reply.number, c, reply.match, d, reply.next, e, _TRUE if reply.watched else _FALSE
+    )
     return encode_packed_head(Appended.kind, 0, header, 0)
 
 
-def _encode_committed(one: Committed) -> bytes:
+def _encode_committed(notice: Committed) -> bytes:
     a, b = _COMMITTED_KEYS
-    return encode_packed_head(Committed.kind, 0, _COMMITTED.pack(a, one.term, b, one.commit), 0)
+    return encode_packed_head(Committed.kind, 0, _COMMITTED.pack(a, notice.term, b, notice.commit), 0)
 
 
 def decode_usual(received: bytes) -> PeerMessage | None:

@@ -90,7 +90,7 @@ async def _peer_link(
     config: NodeConfig, tls: Tls | None, node: str, peer: Address, log: LogPorts
 ) -> AsyncIterator[tuple[trio.abc.Stream, Address]]:
     """Yields a link to the process of ``log`` on ``node``, and its client address."""
-    client, own = (str(one.shifted(log.offset)) for one in (config.advertised, config.peers[config.node]))
+    client, own = (str(address.shifted(log.offset)) for address in (config.advertised, config.peers[config.node]))
     identity = PeerIdentity(config.node, log.cluster, client, own, config.secret, zone=config.zone, era=lambda: log.era)
     async with await dial(peer.shifted(log.offset), trio.open_tcp_stream) as stream:
         link = await encrypted(stream, tls.client, to=peer.host, is_between_nodes=True) if tls else stream
@@ -162,7 +162,7 @@ def ask_survivors(
     for (node, _), status in statuses.items():
         alive |= {node, *heard_peers(status)}
     alive -= {
-        node for (node, log), one in statuses.items() if log == MAIN and NEW_DIRECTORY in str(one.get("catch_up"))
+        node for (node, log), status in statuses.items() if log == MAIN and NEW_DIRECTORY in str(status.get("catch_up"))
     }
     copies = [_copy_of(log, statuses[node, log], fences.get((node, log))) for node, log in sorted(statuses)]
     return SurvivorSurvey(copies, frozenset(alive - {config.node}))

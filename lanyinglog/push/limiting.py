@@ -54,10 +54,10 @@ class LimiterRound:
         self._inputs: list[_LimiterInput] = []
         users = 0
         for message in messages:
-            self._inputs.append(one := _parse(message))
-            if one.wake is not None:
-                self._add_keys(one.wake)
-                if (users := users + len(one.wake.users)) >= USERS_PER_ROUND:
+            self._inputs.append(parsed := _parse(message))
+            if parsed.wake is not None:
+                self._add_keys(parsed.wake)
+                if (users := users + len(parsed.wake.users)) >= USERS_PER_ROUND:
                     break
 
     def _add_keys(self, wake: Wake) -> None:

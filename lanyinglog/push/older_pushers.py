@@ -108,7 +108,7 @@ def is_new_row(table: str, value: bytes) -> bool:
         row = parse_object(value)
         if table == names.SETUP_TABLE:
             return not row.keys() <= _BROADCAST or _carries_new_fields(row)
-        parts = [(row, _PROFILE), (row["preferences"], _PREFERENCES), *((one, _DEVICE) for one in row["devices"])]
+        parts = [(row, _PROFILE), (row["preferences"], _PREFERENCES), *((device, _DEVICE) for device in row["devices"])]
         return not all(part.keys() <= known for part, known in parts)
     except MALFORMED:
         return False

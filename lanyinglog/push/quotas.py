@@ -91,7 +91,7 @@ class SpentQuota:
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Self:
-        vendor = {text(name): text(one) for name, one in value["vendor"].items()}
+        vendor = {text(name): text(setting) for name, setting in value["vendor"].items()}
         names = text(value["provider"]), text(value["scope"]), optional_text(value["category"])
         return cls(*names, vendor, seconds(value["until"]), text(value["reason"]))
 
@@ -103,4 +103,4 @@ def quota_prefix(provider: str) -> str:
 def spent_quotas(rows: Iterable[Row], now: float) -> list[SpentQuota]:
     """The spent quotas among ``rows`` of ``push.status`` that have not been renewed yet."""
     found = (parse_row(row, SpentQuota.from_json) for row in rows if _KEY_PART in row.key)
-    return [one for one in found if one is not None and one.until > now]
+    return [quota for quota in found if quota is not None and quota.until > now]

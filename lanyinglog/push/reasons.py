@@ -93,7 +93,7 @@ def coded(text: str) -> CodedText:
     found = None if code == OTHER else _pattern(code).fullmatch(text)
     values = found.groupdict().items() if found else ()
     return CodedText(
-        text=text, code=code, values={name: coded(one) if name == "reason" else one for name, one in values}
+        text=text, code=code, values={name: coded(value) if name == "reason" else value for name, value in values}
     )
 
 

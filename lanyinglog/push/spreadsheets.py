@@ -92,7 +92,7 @@ def as_gbk_by_chance(content: bytes) -> str | None:
         text, chinese = content.decode(), content.decode("gb2312")  # the common characters of GBK
     except UnicodeDecodeError:
         return None
-    scripts = {unicodedata.name(one, "").partition(" ")[0] for one in text if not one.isascii()}
+    scripts = {unicodedata.name(character, "").partition(" ")[0] for character in text if not character.isascii()}
     is_words = len(scripts) == 1 and scripts <= {"CYRILLIC", "GREEK", "ARMENIAN", "HEBREW", "ARABIC"}
     return None if is_words or SURELY_UTF8.search(text) else chinese.strip()
 
@@ -102,10 +102,10 @@ def separator_of(text: str) -> str:
         return declared[1]
     lines = [line for line in re.sub(r'"[^"]*"', "", text[:65_536]).splitlines() if line.strip()][:HEAD_ROWS]
     # Of equals the comma is last, since the others come with decimal commas.
-    found = max("\t;,", key=lambda one: sum(one in line.strip(" \t") for line in lines))
+    found = max("\t;,", key=lambda separator: sum(separator in line.strip(" \t") for line in lines))
     if any(found in line.strip(" \t") for line in lines):
         return found
-    return next((one for one in WIDE_SEPARATORS if all(one in line for line in lines)), ",")
+    return next((separator for separator in WIDE_SEPARATORS if all(separator in line for line in lines)), ",")
 
 
 def split_lines(text: str) -> Iterator[str]:

@@ -95,7 +95,9 @@ class PusherReport:
     def period(self, now: float) -> Period:
         start = int(now // PERIOD_S) * PERIOD_S
         if start not in self.periods:
-            self.periods = {at: one for at, one in self.periods.items() if at > now - WINDOW_S} | {start: Period()}
+            self.periods = {at: period for at, period in self.periods.items() if at > now - WINDOW_S} | {
+                start: Period()
+            }
         return self.periods[start]
 
     def add_answer(self, text: str, now: float) -> None:
@@ -108,13 +110,15 @@ class PusherReport:
     def encode(self) -> bytes:
         fields = {name: getattr(self, name) for name in ("kind", "name", "pusher", "updated", "ok_at", "answers")}
         fields["problem"] = None if self.problem is None else self.problem._asdict()
-        fields["periods"] = {at: {"counts": one.counts, "delays": one.delays} for at, one in self.periods.items()}
+        fields["periods"] = {
+            at: {"counts": period.counts, "delays": period.delays} for at, period in self.periods.items()
+        }
         if self.failing_s:
             fields["failing_s"] = self.failing_s
         if self.working_until:
             fields["working_until"] = self.working_until
         if self.attempts:
-            fields["attempts"] = [astuple(one) for one in self.attempts]
+            fields["attempts"] = [astuple(attempt) for attempt in self.attempts]
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
@@ -126,12 +130,12 @@ class PusherReport:
             report.ok_at, report.failing_s = _time(row["ok_at"]), _time(row.get("failing_s", 0))
             report.working_until = _time(row.get("working_until", 0))
             report.answers = [(_time(at), str(text)) for at, text in row["answers"]]
-            report.attempts = [DeliveryAttempt.of(one) for one in row.get("attempts", ())]
+            report.attempts = [DeliveryAttempt.of(attempt) for attempt in row.get("attempts", ())]
             if problem := row["problem"]:
                 report.problem = DeliveryProblem(str(problem["state"]), str(problem["detail"]), _time(problem["since"]))
-            for at, one in row["periods"].items():
-                counts = Counter({name: int(count) for name, count in one["counts"].items()})
-                report.periods.setdefault(int(at), Period()).add(Period(counts, list(map(int, one["delays"]))))
+            for at, period in row["periods"].items():
+                counts = Counter({name: int(count) for name, count in period["counts"].items()})
+                report.periods.setdefault(int(at), Period()).add(Period(counts, list(map(int, period["delays"]))))
         except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
             return None
         return report
@@ -173,14 +177,14 @@ class DeliveryStatus:
 
     def last_error(self, since: float) -> str | None:
         """A provider's newest answer from ``since`` on that was no success."""
-        answers = (one["answer"] for one in self.answers if one["time"] >= since)
+        answers = (dated["answer"] for dated in self.answers if dated["time"] >= since)
         return next((answer for answer in answers if answer not in (SENT, SHORTENED)), None)
 
     def with_errors_as(self, text: str) -> DeliveryStatus:
         """A copy in which ``text`` replaces each answer that was no success, for readers who may not see those."""
         answers = [
-            one if one["answer"] in (SENT, SHORTENED) else DatedAnswer(time=one["time"], answer=text)
-            for one in self.answers
+            dated if dated["answer"] in (SENT, SHORTENED) else DatedAnswer(time=dated["time"], answer=text)
+            for dated in self.answers
         ]
         return replace(self, answers=answers)
 
@@ -200,14 +204,16 @@ def merge(rows: Iterable[Row], now: float) -> list[DeliveryStatus]:
 
 def open_problems(reports: Sequence[PusherReport]) -> list[tuple[PusherReport, DeliveryProblem]]:
     """The problems that no pusher has since found solved, oldest first. They include those of dead pushers."""
-    ok_at = max((one.ok_at for one in reports), default=0.0)
-    found = [(one, one.problem) for one in reports if one.problem is not None and one.problem.since >= ok_at]
+    ok_at = max((report.ok_at for report in reports), default=0.0)
+    found = [
+        (report, report.problem) for report in reports if report.problem is not None and report.problem.since >= ok_at
+    ]
     return sorted(found, key=lambda pair: pair[1].since)
 
 
 def _current_problem(reports: Sequence[PusherReport], now: float) -> DeliveryProblem | None:
     """The oldest problem, with its newest detail: the pusher that found it first may have stopped since."""
-    found = [(report, one) for report, one in open_problems(reports) if report.updated > now - PROBLEM_STALE_S]
+    found = [(report, problem) for report, problem in open_problems(reports) if report.updated > now - PROBLEM_STALE_S]
     if not found:
         return None
     oldest = found[0][1]
@@ -236,6 +242,6 @@ def _merge(reports: Sequence[PusherReport], quotas: Sequence[SpentQuota], now: f
         detail,
         since,
         [{"time": at, "answer": text} for at, text in answers],
-        sorted({one.pusher for one in reports if one.updated > now - WINDOW_S}),
-        [one for one in quotas if (reports[0].kind, reports[0].name) == ("provider", one.provider)],
+        sorted({report.pusher for report in reports if report.updated > now - WINDOW_S}),
+        [quota for quota in quotas if (reports[0].kind, reports[0].name) == ("provider", quota.provider)],
     )

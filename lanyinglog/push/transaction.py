@@ -71,7 +71,9 @@ class Changes:
 
     def add_to(self, transaction: ChangeSink) -> None:
         for topic, messages in self._by_topic.items():
-            transaction._add_run(topic, [one.payload for one in messages], [one.key for one in messages])
+            transaction._add_run(
+                topic, [message.payload for message in messages], [message.key for message in messages]
+            )
 
 
 def deletion(table: str, key: str) -> PushMessage:

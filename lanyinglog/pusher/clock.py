@@ -131,7 +131,7 @@ class _Ticker:
     async def follow(self, changes: Subscription) -> None:
         async for messages in changes.batches():
             self._seq = messages[-1].seq
-            if any(due_at((one.key or b"").decode(errors="replace")) <= self._due for one in messages):
+            if any(due_at((message.key or b"").decode(errors="replace")) <= self._due for message in messages):
                 self._changed.set()
 
     async def tick_when_due(self) -> None:

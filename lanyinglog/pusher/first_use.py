@@ -17,7 +17,7 @@ async def wait_until_used(client: Client, filters: str | Sequence[str], tables: 
         with suppress(Trimmed, Rewound):
             async with client.subscribe(wanted, start="first") as messages:
                 # Rows outlive their messages. Asking after subscribing leaves no gap.
-                if tables and any(map(matcher(tables), (one.table for one in await client.tables()))):
+                if tables and any(map(matcher(tables), (info.table for info in await client.tables()))):
                     return
                 await anext(messages)
                 return

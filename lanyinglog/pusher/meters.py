@@ -123,7 +123,7 @@ class Meters:
         """
         rows = client.table(STATUS_TABLE).scan(report_prefix("provider"))
         reports = [*[PusherReport.decode(row.value) async for row in rows], *(meter.report for meter in self)]
-        return {one.name for one in reports if one and one.working_until > self._now() - 2 * REPORT_S}
+        return {report.name for report in reports if report and report.working_until > self._now() - 2 * REPORT_S}
 
     def _note_change(self, meter: Meter) -> None:
         if not self._changed:

@@ -75,7 +75,7 @@ class ProviderCaller:
         self, content: PushContent, devices: Sequence[Recipient], lane: str
     ) -> Sequence[SendResult]:
         results = await self._send_shortening(content, devices, lane)
-        if not (half := len(devices) // 2) or not all(one.split for one in results):
+        if not (half := len(devices) // 2) or not all(result.split for result in results):
             return results
         first = await self._send_splitting(content, devices[:half], lane)
         return [*first, *await self._send_splitting(content, devices[half:], lane)]
@@ -84,9 +84,11 @@ class ProviderCaller:
         self, content: PushContent, devices: Sequence[Recipient], lane: str
     ) -> Sequence[SendResult]:
         results, versions = await self._send_renewing(content, devices, lane), shorter_versions(content)
-        while all(one.too_large for one in results) and (shorter := next(versions, None)):
+        while all(result.too_large for result in results) and (shorter := next(versions, None)):
             results = await self._send_renewing(shorter, devices, lane)
-            results = [replace(one, reason=SHORTENED) if one.verdict is Verdict.SENT else one for one in results]
+            results = [
+                replace(result, reason=SHORTENED) if result.verdict is Verdict.SENT else result for result in results
+            ]
         return results
 
     async def _send_renewing(
@@ -99,10 +101,12 @@ class ProviderCaller:
         if renewals == self._renewals:  # all requests in flight learn of it, and only the first must renew
             self._renewals += 1
             self.provider.renew(self._now())
-        refused = [device for device, one in zip(devices, results, strict=True) if one.verdict is Verdict.RENEW]
+        refused = [device for device, result in zip(devices, results, strict=True) if result.verdict is Verdict.RENEW]
         again = iter(await self._send(content, refused, lane))
-        results = [next(again) if one.verdict is Verdict.RENEW else one for one in results]
-        return [SendResult(Verdict.HALT, one.reason) if one.verdict is Verdict.RENEW else one for one in results]
+        results = [next(again) if result.verdict is Verdict.RENEW else result for result in results]
+        return [
+            SendResult(Verdict.HALT, result.reason) if result.verdict is Verdict.RENEW else result for result in results
+        ]
 
     async def _send(self, content: PushContent, devices: Sequence[Recipient], lane: str) -> Sequence[SendResult]:
         request = await self._log_in() or self.provider.request(content, devices, self._now())
@@ -123,7 +127,7 @@ class ProviderCaller:
             raise ValueError(f"outcome returned {len(results)} results for {len(devices)} devices")
         if response.status in _NOT_JUDGED:
             retry = SendResult(Verdict.RETRY, f"HTTP {response.status}", retry_after_s(response, self._now()) or 0.0)
-            return [retry if one.verdict is Verdict.FAIL else one for one in results]
+            return [retry if result.verdict is Verdict.FAIL else result for result in results]
         return results
 
     async def _request(self, request: HttpRequest, lane: str) -> HttpResponse:

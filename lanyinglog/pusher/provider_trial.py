@@ -34,7 +34,7 @@ def trial_content(
     content = replace(content, title=shown.title, body=shown.body or "")
     if (template_id := template.vendor_ids.get(name, template.vendor_ids.get(kind))) is None:
         return content
-    in_title, in_body = ({one: args[one] for one in used} for used in template.vendor_placeholders)
+    in_title, in_body = ({name: args[name] for name in used} for used in template.vendor_placeholders)
     return replace(content, template_id=template_id, template_args=args, title_args=in_title, body_args=in_body)
 
 

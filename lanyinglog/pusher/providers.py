@@ -153,7 +153,7 @@ class ProviderSupervisor:
         missing = await self._without_pusher(rows, is_news=is_news)
         if unserved := missing[UNKNOWN_PROVIDERS_MAX:]:
             flaws.append(f"{_TOO_MANY}: {', '.join(unserved)}")
-        self._show([*flaws, *(f"{name}: {one}" for name in wanted for one in wanted[name].warnings())])
+        self._show([*flaws, *(f"{name}: {warning}" for name in wanted for warning in wanted[name].warnings())])
         for name in missing[:UNKNOWN_PROVIDERS_MAX]:
             wanted[name] = self._missing(name, is_retired=bool(rows.get(name, {}).get("retired")))
         for name in self._running.keys() - wanted.keys():
@@ -209,7 +209,7 @@ class ProviderSupervisor:
 
         It withdraws those that it has lost.
         """
-        used = [one.topic for one in await self._context.client.topics(SEND_FILTER, limit=1_000)]
+        used = [info.topic for info in await self._context.client.topics(SEND_FILTER, limit=1_000)]
         names: list[str] = []
         withdrawn: _Rows = {}
         for name in dict.fromkeys([*rows, *(topic.split(".")[2] for topic in used)]):
@@ -234,7 +234,8 @@ class ProviderSupervisor:
     async def _has_jobs(self, topics: Sequence[str]) -> bool:
         try:
             groups = [
-                await self._context.client.log(MAIN).ask("group_info", group=one.removeprefix("$")) for one in topics
+                await self._context.client.log(MAIN).ask("group_info", group=topic.removeprefix("$"))
+                for topic in topics
             ]
         except UnknownGroup:  # it is created for its first job
             return True

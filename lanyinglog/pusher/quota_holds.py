@@ -45,7 +45,7 @@ class QuotaHolds:
 
     def note(self, content: PushContent, results: Sequence[SendResult], changes: Changes) -> None:
         """Holds the category of ``content`` if one of ``results`` says so, and tells the others by ``changes``."""
-        if not (refusals := [one for one in results if one.quota == "app"]):
+        if not (refusals := [result for result in results if result.quota == "app"]):
             return
         result, scope = refusals[0], _scope_of(content)
         if scope in self._spent or len(self._spent) < HOLDS_MAX:
@@ -62,15 +62,15 @@ class QuotaHolds:
         client = self._context.client
         rows = [row async for row in client.table(STATUS_TABLE).scan(quota_prefix(self._provider), linearizable=True)]
         quotas = spent_quotas(rows, self._context.now())
-        keys = {category_key(one.category) for one in quotas if one.category}
+        keys = {category_key(quota.category) for quota in quotas if quota.category}
         setup = await client.table(SETUP_TABLE).get_many(keys, linearizable=True) if keys else {}
         ended = [
-            one
-            for one in quotas
-            if has_new_settings or one.vendor != vendor_settings(setup, one.category, self._provider, kind)
+            quota
+            for quota in quotas
+            if has_new_settings or quota.vendor != vendor_settings(setup, quota.category, self._provider, kind)
         ]
         self._spent.clear()
-        self._spent.update({one.scope: one for one in quotas if one not in ended})
+        self._spent.update({quota.scope: quota for quota in quotas if quota not in ended})
         self.is_read.set()
         if ended:
             async with client.batch() as batch:

@@ -55,4 +55,6 @@ async def _migrate(client: Client, rows: Iterable[Row]) -> None:
     for device, user in latest.values():
         put_shared_row(changes, shared, device, user)
     if changes.bytes:
-        await client.publish_batch([Change(one.topic, one.payload, one.key or b"", None) for one in changes])
+        await client.publish_batch(
+            [Change(change.topic, change.payload, change.key or b"", None) for change in changes]
+        )

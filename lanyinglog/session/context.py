@@ -109,7 +109,7 @@ class ServerContext(ABC):
 
     def shared(self) -> dict[str, Any]:
         """This context's fields as keyword arguments, for creating the context of another log in this process."""
-        return {one.name: getattr(self, one.name) for one in fields(self)}
+        return {field.name: getattr(self, field.name) for field in fields(self)}
 
     def admission_queue(
         self,

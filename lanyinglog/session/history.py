@@ -103,15 +103,15 @@ async def count(asked: CountRequest, reader: ReadableLog, rights: Rights) -> Cou
     eras, last, steps_left, counts = reader.announced_eras, reader.last_seq, COUNT_STEPS_MAX, []
     turn = _turn_of(rights, reader)
     for patterns, after in asked.queries:
-        one = BackwardCount(end=last, left=asked.limit, after=after, filters=patterns, purged=reader.purged)
-        await _go_back(one, reader, turn, eras, steps_left)
-        if not one.is_done:
+        backward = BackwardCount(end=last, left=asked.limit, after=after, filters=patterns, purged=reader.purged)
+        await _go_back(backward, reader, turn, eras, steps_left)
+        if not backward.is_done:
             raise BadRequest(
                 f"counting {', '.join(patterns):.999} takes too long, because the topic index can't serve it or is"
                 " still being built: begin the filter with more literal tokens, or count after a later seq"
             )
-        steps_left -= one.steps
-        counts.append(asked.limit - one.left)
+        steps_left -= backward.steps
+        counts.append(asked.limit - backward.left)
     await _confirm(filters, reader, rights, eras)
     return CountReply(tuple(counts), last)
 

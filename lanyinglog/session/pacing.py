@@ -48,7 +48,7 @@ async def cut_page(page: Page, after: int, bytes_max: int, cuts_max: int = CUTS_
         else:
             cuts = await trio.to_thread.run_sync(_cuts, item, after, bytes_max, cuts_max, limiter=CUTTERS)
         items = [*page.items[:at], *cuts]
-        messages, size = sum(one.count for one in items), sum(len(one.run) for one in items)
+        messages, size = sum(item.count for item in items), sum(len(item.run) for item in items)
         return Page(items, cuts[-1].first_seq + cuts[-1].count - 1, messages, size, page.purged)
     return page
 

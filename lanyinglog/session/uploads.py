@@ -52,7 +52,7 @@ class Uploads:
             self._held[owner] += _cost(received)
         while self._held.total() > BYTES_MAX:
             largest = self._held.most_common(1)[0][0]
-            self._take(next(one for one in self._uploads if one[0] == largest))
+            self._take(next(key for key in self._uploads if key[0] == largest))
         return len(received) if key in self._uploads else 0
 
     def _take(self, key: _Key) -> bytearray:

@@ -142,7 +142,7 @@ class Overview:
         found: list[Finding] = []
         shown = ClusterOverview(
             node=own["node"],
-            cluster=next((one.status["cluster"] for one in reports if one.status["cluster"]), None),
+            cluster=next((report.status["cluster"] for report in reports if report.status["cluster"]), None),
             time=time.time(),
             last_seq=self._reader.last_seq,
             first_seq=self._reader.first_seq,
@@ -174,7 +174,7 @@ class Overview:
             with panel("the logs", found):
                 logs = {MAIN: rows} | {log.name: log.rows for log in surveyed.logs}
                 shown["logs"] = [_log(name, logs[name], leaders.get(name)) for name in logs]
-        shown["findings"] = [asdict(one) for one in sorted(found, key=lambda one: one.ok)]
+        shown["findings"] = [asdict(finding) for finding in sorted(found, key=lambda finding: finding.ok)]
         return shown
 
     async def _add_from_leaders(self, leaders: Mapping[str, Log], shown: ClusterOverview, found: list[Finding]) -> None:
@@ -208,7 +208,7 @@ class Overview:
         """What all processes report, and the state and groups of each log whose leader has answered."""
         clients = [own["client"], *(peer["client"] for peer in own["peers"].values())]
         servers = Servers(
-            [parse_address("client", one) for one in clients if one],
+            [parse_address("client", address) for address in clients if address],
             log=self._reader.name,
             timing=Timing(connect_s=ANSWER_S, silence_s=ANSWER_S),
             tls=None if self._tls is None else NewestFiles(self._tls),
@@ -294,9 +294,9 @@ def _silent_since(node: str, reports: Sequence[NodeReport]) -> int | None:
     unreachable, and it is unknown since when.
     """
     links = [
-        (heard_ns, one.status["peers"].get(node, {}).get("connected"), one.health["clock_ns"])
-        for one in reports
-        if (heard_ns := one.health.get("peers_heard_ns", {}).get(node))
+        (heard_ns, report.status["peers"].get(node, {}).get("connected"), report.health["clock_ns"])
+        for report in reports
+        if (heard_ns := report.health.get("peers_heard_ns", {}).get(node))
     ]
     if not links or any(is_up and now_ns - heard_ns < HEARD_S * 1e9 for heard_ns, is_up, now_ns in links):
         return None

@@ -19,7 +19,7 @@ async def _serve(request: Request) -> None:
         raise BadRequest("a WebSocket handshake must be an HTTP/1.1 GET (in nginx: proxy_http_version 1.1)")
     if (serve_mqtt := request.context.server.serve_mqtt) is None:
         raise BadRequest("this process does not serve MQTT")
-    offered = {one.strip() for one in request.headers.get("sec-websocket-protocol", "").lower().split(",")}
+    offered = {protocol.strip() for protocol in request.headers.get("sec-websocket-protocol", "").lower().split(",")}
     is_31 = MQTT_31_SUBPROTOCOL in offered and MQTT_SUBPROTOCOL not in offered
     subprotocol = MQTT_31_SUBPROTOCOL if is_31 else MQTT_SUBPROTOCOL
     try:

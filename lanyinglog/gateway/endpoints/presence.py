@@ -76,7 +76,12 @@ async def _send_changes(request: Request, watch: ServedWatch, keepalives: sse.Ke
 
 def _event(update: PresenceUpdate, *, is_first: bool) -> bytes:
     joined, left = update.changes
-    fields = {"reset": is_first, "joined": joined, "left": left, **{one: getattr(update, one) for one in update.FIELDS}}
+    fields = {
+        "reset": is_first,
+        "joined": joined,
+        "left": left,
+        **{name: getattr(update, name) for name in update.FIELDS},
+    }
     return b"data: %s\n\n" % json.dumps(fields).encode()
 
 

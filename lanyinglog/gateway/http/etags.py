@@ -56,7 +56,7 @@ class Tags:
     versions: Sequence[Version] | None
 
     def match(self, seq: int, lineage: Lineage) -> bool:
-        return seq > 0 if self.versions is None else any(one.is_put(seq, lineage) for one in self.versions)
+        return seq > 0 if self.versions is None else any(version.is_put(seq, lineage) for version in self.versions)
 
 
 def parse_if_match(text: str) -> Tags:
@@ -75,7 +75,7 @@ def _parse(name: str, text: str, *, takes_weak: bool) -> Tags:
     if not _LIST.fullmatch(text):  # an empty one too, which comes from an unset variable
         raise BadRequest(f'{name} must be * or ETags with their quotes, like "17@3f2a91c0", not {text!r:.99}')
     parsed = (parse_etag(tag) for weak, tag in re.findall(_TAG, text) if takes_weak or not weak)
-    return Tags([one for one in parsed if one is not None])
+    return Tags([version for version in parsed if version is not None])
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,9 +31,9 @@ def combined(lines: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
 def weights(accept: str) -> dict[str, float]:
     """The weight of each media range in the header ``accept``, in its order. 0 means not acceptable (12.4.2)."""
     found: dict[str, float] = {}
-    for one in accept.lower().split(","):
-        weight = _WEIGHT.search(one)
-        found.setdefault(one.partition(";")[0].strip(), float(weight[1]) if weight else 1.0)
+    for item in accept.lower().split(","):
+        weight = _WEIGHT.search(item)
+        found.setdefault(item.partition(";")[0].strip(), float(weight[1]) if weight else 1.0)
     return found
 
 
@@ -44,7 +44,7 @@ def preferred(accept: str, offered: Sequence[str]) -> str:
     order = list(wanted)
 
     def rank(kind: str) -> tuple[float, int]:
-        ranges = [one for one in (kind, f"{kind.partition('/')[0]}/*", "*/*") if one in wanted]
+        ranges = [media_range for media_range in (kind, f"{kind.partition('/')[0]}/*", "*/*") if media_range in wanted]
         weight = (wanted[ranges[0]] or -1.0) if ranges else 0.0
         return -weight, order.index(kind) if kind in wanted else len(order)
 

@@ -116,7 +116,7 @@ def _with_plain_target(request: h11.Request) -> h11.Request:
     found = _ORIGIN.match(request.target)
     if found is None:
         return request
-    headers = [(b"host", found[1]), *(one for one in request.headers if one[0] != b"host")]
+    headers = [(b"host", found[1]), *(header for header in request.headers if header[0] != b"host")]
     target = b"/" + request.target[found.end() :]
     return h11.Request(method=request.method, target=target, headers=headers, http_version=request.http_version)
 

@@ -37,7 +37,7 @@ _PREFLIGHT = (
 
 def with_localhost(members: Iterable[str]) -> list[str]:
     """The addresses of ``members``, with both 127.0.0.1 and localhost for loopback."""
-    return [name for one in members for name in sorted({one, one.replace("127.0.0.1", "localhost")})]
+    return [name for member in members for name in sorted({member, member.replace("127.0.0.1", "localhost")})]
 
 
 @lru_cache(maxsize=8)

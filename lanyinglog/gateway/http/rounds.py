@@ -83,7 +83,9 @@ class Rounds:
     async def _read(self, epoll: select.epoll) -> None:
         while True:
             await trio.lowlevel.wait_readable(epoll.fileno())
-            turns = [turn for one, _ in epoll.poll(0, READ_AT_ONCE) if (turn := self._waiting.pop(one, None))]
+            turns = [
+                turn for descriptor, _ in epoll.poll(0, READ_AT_ONCE) if (turn := self._waiting.pop(descriptor, None))
+            ]
             for turn in turns:
                 turn.data = read_arrived(turn.socket)
             for turn in turns:

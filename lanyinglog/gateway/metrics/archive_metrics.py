@@ -32,10 +32,10 @@ class ArchiveCollector(Collector):
 
 
 def archive_metrics(reports: Mapping[str, ArchiveReport]) -> Iterator[Metric]:
-    lags = {address: one.lag_s(time.time()) for address, one in reports.items()}
+    lags = {address: report.lag_s(time.time()) for address, report in reports.items()}
     text = "An upper bound of the time for which the archive lacks changes. Archivers report once a minute."
     yield gauges("archive_lag_seconds", text, "archive", lags)
-    limits = {address: one.schedule.lag_s_max for address, one in reports.items() if one.continuous}
+    limits = {address: report.schedule.lag_s_max for address, report in reports.items() if report.continuous}
     yield gauges("archive_lag_limit_seconds", "The lag above which no archiver keeps up.", "archive", limits)
-    stuck = {address: max(one.stuck(time.time()).values(), default=0) for address, one in reports.items()}
+    stuck = {address: max(report.stuck(time.time()).values(), default=0) for address, report in reports.items()}
     yield gauges("archive_stuck_seconds", "How long a task such as pruning has been stuck, or 0.", "archive", stuck)

@@ -27,7 +27,7 @@ _FIELDS = {"title": _TITLE, **SHOWN, **UNSHOWN}
 _VARIANT = {"anyOf": [_TITLE, body_of({}, **{name: _FIELDS[name] for name in VARIANT_FIELDS})]}
 _LIFT = object_of(
     {
-        "verdict": {"enum": [one.value for one in LiftVerdict]},
+        "verdict": {"enum": [verdict.value for verdict in LiftVerdict]},
         **dict.fromkeys(("estimate", "low", "high"), or_null(_NUMBER)),
         **dict.fromkeys(("users", "opened", "held_out_users", "held_out_opened"), COUNT),
     }

@@ -102,7 +102,7 @@ def _changed(count: int, listed: UserList) -> Response:
 async def _audiences(request: Request) -> Response:
     """List the audiences. Up to 10,000 members of each are counted. It needs --watch or --campaigns."""
     client = await _campaigner(request, or_watch=True)
-    return as_json({"audiences": [one._asdict() for one in await client.audiences.list()]})
+    return as_json({"audiences": [audience._asdict() for audience in await client.audiences.list()]})
 
 
 async def _audience(request: Request) -> Response:
@@ -172,7 +172,7 @@ def accepted(id: str) -> Response:
 async def _broadcasts(request: Request) -> Response:
     """List the last broadcasts, newest first. It needs a key with --watch or --campaigns."""
     found = await (await _campaigner(request, or_watch=True)).broadcasts.list(limit=request.values[_COUNT.name])
-    return as_json({"broadcasts": [one.to_json() for one in found]})
+    return as_json({"broadcasts": [broadcast.to_json() for broadcast in found]})
 
 
 async def _broadcast(request: Request) -> Response:
@@ -182,7 +182,7 @@ async def _broadcast(request: Request) -> Response:
         request.rights.check_campaigns()
     except Forbidden:
         return as_json(found.to_json())
-    return as_json(found.to_json() | {"content": [one.to_json() for one in found.content]})
+    return as_json(found.to_json() | {"content": [variant.to_json() for variant in found.content]})
 
 
 async def _lift(request: Request) -> Response:

@@ -77,13 +77,13 @@ class InboxWatch:
             raise Busy("the log has been restored from a backup, so the inbox must be read again")
         self._rows.after = page.through
         rows = [row for row in rows_in(page) if row.seq > position]
-        new = [one for row in rows if (one := entry_of(row)) and one.id not in self._known]
-        shared = await broadcasts_for(self._log, self._user, [one for one in new if one.audience is not None])
-        added = sorted([*(one for one in new if one.audience is None), *shared], key=lambda one: one.id)
+        new = [entry for row in rows if (entry := entry_of(row)) and entry.id not in self._known]
+        shared = await broadcasts_for(self._log, self._user, [entry for entry in new if entry.audience is not None])
+        added = sorted([*(entry for entry in new if entry.audience is None), *shared], key=lambda entry: entry.id)
         removed = {row.key.partition(".")[2] for row in rows if row.deleted}
         if added:
             self._unwatch_index()  # if the rows are read late, it has marks for these already
-            self._unread |= {one.id: one.notification.collapse for one in added}
+            self._unread |= {entry.id: entry.notification.collapse for entry in added}
             newest = {key or id: id for id, key in sorted(self._unread.items()) if id not in removed}
             removed = self._unread.keys() - sorted(newest.values())[-INBOX_MAX:]
         return InboxChanges(added, self._remove(removed))

@@ -50,7 +50,7 @@ async def _existing(request: Request) -> Template:
 
 async def _list(request: Request) -> Response:
     """List the templates, with all their texts. It needs a key with --watch or --campaigns."""
-    return as_json({"templates": [one.described() for one in await _templates(request).list()]})
+    return as_json({"templates": [template.described() for template in await _templates(request).list()]})
 
 
 async def _get(request: Request) -> Response:

@@ -46,7 +46,7 @@ async def _add(request: Request) -> Response:
 async def _list(request: Request) -> Response:
     """List the webhooks with their state. URLs are shown without their paths. It needs a key with --watch."""
     webhooks = await (await request.context.client.get()).webhooks.list()
-    return as_json({"webhooks": [one.without_path().as_dict() for one in webhooks]})
+    return as_json({"webhooks": [webhook.without_path().as_dict() for webhook in webhooks]})
 
 
 async def _info(request: Request) -> Response:
@@ -72,7 +72,7 @@ async def _attempts(request: Request) -> Response:
     """List a webhook's recent attempts, newest first. It needs a key with --watch."""
     webhooks, values = (await request.context.client.get()).webhooks, request.values
     attempts = await webhooks.attempts(values[_NAME.name], values[_SEQ.name], log=values[LOG.name])
-    return as_json({"attempts": [one.as_dict() for one in attempts]})
+    return as_json({"attempts": [attempt.as_dict() for attempt in attempts]})
 
 
 async def _remove(request: Request) -> Response:

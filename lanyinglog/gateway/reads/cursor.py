@@ -128,7 +128,7 @@ class HttpCursor(LogCursor):
         if self._until is None or self.after <= self._until or (events and events[0].name):
             return events
         self.after = max(before, self._until)
-        return [one for one in events if parse_after(one.position)[0] <= self._until]
+        return [event for event in events if parse_after(event.position)[0] <= self._until]
 
     async def _take(self, messages_max: int, bytes_max: int) -> list[ReaderEvent]:
         if self._shared is None or not self.follow_eras():
@@ -177,13 +177,13 @@ def _encode(
     for item in page.items:
         run = bytes(item.run), item.first_seq, item.timestamp, log, era
         try:
-            for seq, one in _read_again(*run) if _is_small(item) else _read(*run, after):
+            for seq, event in _read_again(*run) if _is_small(item) else _read(*run, after):
                 if seq <= after:
                     continue  # the run starts before the requested position
                 if size >= bytes_max or len(events) >= messages_max:
                     return events, after
-                events.append(one)
-                size += size_of(one.json)
+                events.append(event)
+                size += size_of(event.json)
                 after = seq
         except BadBatch as error:
             if events:
@@ -207,10 +207,10 @@ def _read(
     run: bytes, first_seq: int, timestamp: int, log: str, era: str, after: int = 0
 ) -> Iterator[tuple[int, ReaderEvent]]:
     """Yields the messages after ``after``, encoding lazily: a run may hold far more than one response."""
-    for one, oversized in messages_in(
+    for message, oversized in messages_in(
         run, first_seq=first_seq, timestamp=timestamp, skip=max(0, after + 1 - first_seq), log=log
     ):
-        yield one.seq, ReaderEvent("", f"{one.seq}{era}", json_of(one, oversized), one.timestamp)
+        yield message.seq, ReaderEvent("", f"{message.seq}{era}", json_of(message, oversized), message.timestamp)
 
 
 @lru_cache(maxsize=64)

@@ -41,7 +41,9 @@ def messages_in(
     """The messages of ``run`` after the first ``skip``. An oversized one comes without its key and payload. `BadBatch`,
     before the first message, if the run can't be decoded."""
     if decoded_size(run) <= INLINE_BYTES_MAX:
-        yield from ((one, None) for one in decode_run(run, first_seq=first_seq, timestamp=timestamp, log=log)[skip:])
+        yield from (
+            (message, None) for message in decode_run(run, first_seq=first_seq, timestamp=timestamp, log=log)[skip:]
+        )
         return
     opened, kind = open_run(run), in_log(Message, log)
     for index in range(skip, opened.count):
@@ -77,4 +79,4 @@ def size_of(text: Json) -> int:
 
 def with_commas(texts: Iterable[Json]) -> list[Json]:
     """``texts`` as the elements of an array, one on each line."""
-    return [one for text in texts for one in (b",\n", text)][1:]
+    return [piece for text in texts for piece in (b",\n", text)][1:]

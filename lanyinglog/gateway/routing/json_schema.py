@@ -22,7 +22,7 @@ def body_of(required: Mapping[str, Any], **optional: Any) -> dict[str, Any]:
     """Builds the schema of a request's body: an object with no other fields, in which null stands for an absent
     optional one.
     """
-    return object_of(required, **{name: or_null(one) for name, one in optional.items()}) | {
+    return object_of(required, **{name: or_null(schema) for name, schema in optional.items()}) | {
         "additionalProperties": False
     }
 

@@ -50,7 +50,7 @@ def parse_name(name: Name, decoded: str, parse: Callable[[str], str]) -> str:
     tokens = name.written.split(".")
     # Some encoders escape every dot, which is right. None escapes only some of them.
     if len(tokens) > 1 and _ESCAPED_DOT.search(name.written):
-        right = ".".join(_for_url(unquote(one)) if _ESCAPED_DOT.search(one) else one for one in tokens)
+        right = ".".join(_for_url(unquote(token)) if _ESCAPED_DOT.search(token) else token for token in tokens)
         raise BadTopic(
             f"the {name.parameter} has %2E, which a URL decodes to a dot, so it would be {decoded!r:.300}:"
             f" write {right:.999} if %2E is part of a user's name, and a plain dot if not"
@@ -67,7 +67,7 @@ def _hint(written: str, decoded: str, parse: Callable[[str], str]) -> str:
         return "; a + in a query stands for a space: write %2B, or %252B in a user's name"
     *tokens, last = written.split(".")
     ends_filter = last == "%3E" and _accepts(parse, ">")
-    quoted = [quote(one) if _is_user(one) else one for one in (*tokens, last)]
+    quoted = [quote(token) if _is_user(token) else token for token in (*tokens, last)]
     right = ".".join(quoted[:-1]) + ".%3E" if ends_filter else ".".join(quoted)
     return f"; if it contains a user's name, write {right}" if _accepts(parse, unquote(right)) else ""
 
@@ -153,14 +153,14 @@ class UserNames:
             topics = {text for key in access.keys.values() for text in (*key.publish, *key.subscribe)}
             groups = {text for key in access.keys.values() for text in key.groups}
             rooms = {str(right) for key in access.keys.values() for right in key.room_rights()}
-            self._of_topics = [one for text in sorted(topics) for one in _patterns(text, text in rooms)]
-            self._of_groups = [one for text in sorted(groups) if USER in text for one in _patterns(text)]
-            rights = {one for key in access.keys.values() for one in (*key.table_read, *key.table_write)}
+            self._of_topics = [pattern for text in sorted(topics) for pattern in _patterns(text, text in rooms)]
+            self._of_groups = [pattern for text in sorted(groups) if USER in text for pattern in _patterns(text)]
+            rights = {right for key in access.keys.values() for right in (*key.table_read, *key.table_write)}
             rows = sorted(right.partition(":")[::2] for right in rights)
             self._of_tables = [  # a right to a key covers the keys that continue it
-                (table, replace(one, text=f"{table}:{text}"))
+                (table, replace(pattern, text=f"{table}:{text}"))
                 for table, text in rows
-                for one in _patterns(f"{text.removesuffix('.')}.>", f"{table}:{text}" in rooms)
+                for pattern in _patterns(f"{text.removesuffix('.')}.>", f"{table}:{text}" in rooms)
             ]
             texts = topics | groups | {text for _, text in rows}
             self._literals = {token for text in texts for token in text.split(".")}
@@ -175,9 +175,9 @@ class UserNames:
         if table == ROOMS_TABLE or all(map(_PLAIN.fullmatch, written)):  # the keys of memberships have no escapes
             return
         self._refresh()
-        tokens = [unquote(one) for one in written]
+        tokens = [unquote(token) for token in written]
         own = topic_token(rights.user) if rights.user else None
-        of_table = [one for tables, one in self._of_tables if table and covers_table(tables, table)]
+        of_table = [pattern for tables, pattern in self._of_tables if table and covers_table(tables, table)]
         for pattern in {"topic": self._of_topics, "group": self._of_groups, "key": of_table}[name.kind]:
             stray, at = pattern.stray(tokens), len(pattern.before)
             if stray is None or tokens[stray] in self._literals or tokens[at] == own:
@@ -201,7 +201,7 @@ class UserNames:
         """Whether the group exists, or a topic that begins like it. Callers without rights to it don't learn that."""
         whole, start = ".".join(tokens), ".".join(tokens[: stray + 1])
         allowed = rights.groups if name.kind == "group" else (*rights.publish, *rights.subscribe)
-        if not (rights.everywhere or any(covers(one, whole) for one in allowed)):
+        if not (rights.everywhere or any(covers(filter, whole) for filter in allowed)):
             return False
         try:
             filters = [] if name.kind == "group" else [check_topic(start), f"{start}.>"]

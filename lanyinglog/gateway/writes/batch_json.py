@@ -65,7 +65,7 @@ def parse_batch(fields: Mapping[str, Any], routes: Routes) -> JsonBatch:
         raise BadRequest("conditions need something to guard: add a message, a put or a delete to messages")
     if len(conditions) > CONDITIONS_MAX:
         raise BadRequest(f"a batch has {len(conditions)} conditions; at most {CONDITIONS_MAX} are allowed")
-    return _batch(messages, [_condition(one, position, routes) for position, one in enumerate(conditions)])
+    return _batch(messages, [_condition(row, position, routes) for position, row in enumerate(conditions)])
 
 
 def _list(fields: Mapping[str, Any], name: str) -> list[Any]:
@@ -108,7 +108,9 @@ def _increment(row: Mapping[str, Any], position: int) -> Increment:
 
 def _membership(row: Mapping[str, Any], position: int) -> Sequence[Item]:
     try:
-        match {name: one for name, one in row.items() if one is not None and (name != "remove" or one is not False)}:
+        match {
+            name: value for name, value in row.items() if value is not None and (name != "remove" or value is not False)
+        }:
             case {"room": str(room), "user": user, "remove": True, **others} if not others:
                 return rooms.removal(room, user)
             case {"room": str(room), "user": user, **others} if others.keys() <= {"role"}:
@@ -145,7 +147,7 @@ def _notification(row: Mapping[str, Any]) -> Item:
 
 def _condition(row: object, position: int, routes: Routes) -> Condition:
     try:
-        match {name: one for name, one in row.items() if one is not None} if isinstance(row, dict) else row:
+        match {name: value for name, value in row.items() if value is not None} if isinstance(row, dict) else row:
             case {"table": str(table), "key": str(key), "seq": seq, **others} if not others:
                 return Condition.row(table, key, _seq(seq, "seq", "etag"))
             case {"table": str(table), "key": str(key), "etag": str(etag), **others} if not others:

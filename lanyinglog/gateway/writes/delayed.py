@@ -28,7 +28,7 @@ async def _list(request: Request) -> Response:
     """List pending delayed messages. The earliest comes first."""
     client, values = await request.context.client.get(), request.values
     found = await client.delayed(values["filter"], after=values["after"], limit=values["count"] + 1)
-    rows = [{**one._asdict(), "time": utc_time(one.due)} for one in found[: values["count"]]]
+    rows = [{**message._asdict(), "time": utc_time(message.due)} for message in found[: values["count"]]]
     return as_json({"rows": rows, "after": rows[-1]["id"] if len(found) > len(rows) else None})
 
 

@@ -31,7 +31,7 @@ def context_of(headers: Mapping[str, str]) -> dict[str, str]:
     if parent is None or (parent[1] == "00" and parent[2]):
         return {}
     state = headers.get(STATE, "")
-    members = [member for one in state.split(",") if (member := one.strip(" \t"))]
+    members = [member for part in state.split(",") if (member := part.strip(" \t"))]
     is_valid = 1 <= len(members) <= 32 and len(state) <= STATE_LENGTH_MAX and all(map(_MEMBER.fullmatch, members))
     return {PARENT: parent[0]} | ({STATE: state} if is_valid else {})
 

@@ -87,12 +87,15 @@ class LogAssignment:
         converted: dict[str, Any] = {
             "data": Path(settings["data"]),
             **{key: Address(*settings[key]) for key in ("client_listen", "peer_listen")},
-            **{key: {node: Address(*one) for node, one in settings[key].items()} for key in ("peers", "clients")},
+            **{
+                key: {node: Address(*address) for node, address in settings[key].items()}
+                for key in ("peers", "clients")
+            },
             "secret": settings["secret"] and bytes.fromhex(settings["secret"]),
             "tls": settings["tls"] and TlsFiles(*map(Path, settings["tls"])),
             "limits": Limits(**settings["limits"]),
         }
-        addresses = tuple(Address(*one) for one in main_clients)
+        addresses = tuple(Address(*address) for address in main_clients)
         config = NodeConfig(**settings | converted)
         return cls(
             name, tuple(map(LogRoute.of, parts)), tuple(founders), retention, addresses, config, rules, has_begun

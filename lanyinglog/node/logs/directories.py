@@ -45,7 +45,7 @@ def write_log_id(directory: Path, id: str) -> None:
 
 def log_directories(data: Path) -> dict[str, str]:
     """The directories in ``data`` that have a log other than ``main``, by name, with the id of each."""
-    ids = {one.name: read_log_id(one) for one in data.iterdir() if one.name != MAIN}
+    ids = {path.name: read_log_id(path) for path in data.iterdir() if path.name != MAIN}
     return {name: id for name, id in ids.items() if id is not None}
 
 
@@ -54,15 +54,15 @@ def create_log_directory(directory: Path, id: str) -> None:
     they are.
     """
     make_directory(str(directory))
-    if others := sorted({one.name for one in directory.iterdir()} - {_PARTIAL, _OF_FILE_SYSTEM}):
+    if others := sorted({path.name for path in directory.iterdir()} - {_PARTIAL, _OF_FILE_SYSTEM}):
         raise StoreError(f"{directory} has files ({others[0]}), but no valid {ID_FILE}: move it out of the way")
     write_log_id(directory, id)
 
 
 def delete_log_directory(directory: Path) -> None:
-    for one in directory.iterdir():
-        if one.name not in (ID_FILE, _OF_FILE_SYSTEM):
-            shutil.rmtree(one) if one.is_dir() and not one.is_symlink() else one.unlink()
+    for path in directory.iterdir():
+        if path.name not in (ID_FILE, _OF_FILE_SYSTEM):
+            shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
     sync_directory(str(directory))
     (directory / ID_FILE).unlink()
     with suppress(OSError):  # a mount point or a link stays, for the next log of this name

@@ -67,7 +67,9 @@ class _MainReader(RemoteReader):
     @property
     def hosts(self) -> frozenset[str]:
         config = self._assignment.config
-        return super().hosts or frozenset(one.host for one in (*config.peers.values(), *config.clients.values()))
+        return super().hosts or frozenset(
+            address.host for address in (*config.peers.values(), *config.clients.values())
+        )
 
     async def wait_beyond(self, seq: int) -> None:
         """Waits until ``main`` has a message after ``seq``, and pings it meanwhile. Only the answer to a ping has the

@@ -49,7 +49,9 @@ class Slot(NamedTuple):
 def survey(id: str, broadcast: Broadcast, sample: Sequence[AudienceMember], category: Category | None) -> Survey:
     """Estimates an audience's visits by hour, and the cutoff of its top share, from a random ``sample`` of it."""
     now, by_scores = created_at(id), any(member.score is not None for member in sample)
-    everybody = summed(filter(None, (one.local_visits(category) for one in sample if one.preferences.personalise)), now)
+    everybody = summed(
+        filter(None, (member.local_visits(category) for member in sample if member.preferences.personalise)), now
+    )
     if broadcast.top is None:
         return Survey(everybody)
     ranks = (_rank(id, member, by_scores) for member in sample if by_scores or member.preferences.personalise)

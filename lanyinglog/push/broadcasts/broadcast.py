@@ -93,7 +93,7 @@ class Broadcast:
             raise BadRequest(f"a broadcast needs a title, or a list of variants, not {variants!r:.99}")
         if best_time and shared.get("ttl") is None:
             shared["ttl"] = 2 * TTL_S  # so that every hour of the day can be chosen, also after a trial
-        notifications = tuple(_variant(shared, _own_fields(one)) for one in listed)
+        notifications = tuple(_variant(shared, _own_fields(variant)) for variant in listed)
         return cls(audience, notifications, best_time, top, TRIAL_S if trial is None else trial, at)
 
     @property
@@ -135,7 +135,7 @@ class Broadcast:
     def to_json(self) -> dict[str, Any]:
         return {
             "audience": self.audience,
-            "variants": [one.to_json() for one in self.variants],
+            "variants": [variant.to_json() for variant in self.variants],
             "best_time": self.best_time,
             "top": self.top,
             "trial": self.trial,

@@ -144,8 +144,8 @@ class BroadcastInfo:
             released=progress.released,
             **receipts,
             variants=tuple(
-                VariantReport(_title_of(variant), **asdict(one))
-                for variant, one in zip(broadcast.variants, counts, strict=True)
+                VariantReport(_title_of(variant), **asdict(its_counts))
+                for variant, its_counts in zip(broadcast.variants, counts, strict=True)
             ),
             best=progress.best,
             lift=LiftReport.of(progress.comparison, is_comparable=is_comparable) if broadcast.is_experiment else None,
@@ -156,7 +156,7 @@ class BroadcastInfo:
         )
 
     def to_json(self) -> dict[str, Any]:
-        variants = [asdict(one) for one in self.variants]
+        variants = [asdict(variant) for variant in self.variants]
         fields = asdict(replace(self, content=()))
         del fields["content"]  # it is large for a list, and not for everybody who may watch the counts
         return fields | {

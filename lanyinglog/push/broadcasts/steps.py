@@ -117,13 +117,13 @@ class BroadcastRun:
         """
         own = self.broadcast.variants[0]
         older = [
-            one
-            for one in entries
-            if (one.notification.collapse, one.notification.category) == (own.collapse, own.category)
-            and one.id < self.id
+            entry
+            for entry in entries
+            if (entry.notification.collapse, entry.notification.category) == (own.collapse, own.category)
+            and entry.id < self.id
         ]
         # The others were marked when their successors began.
-        last = max(older, key=lambda one: one.id, default=None)
+        last = max(older, key=lambda entry: entry.id, default=None)
         if last is not None and now < (expires_at := last.created_at + last.notification.ttl_s):
             changes.put(SETUP_TABLE, replaced_key(last.id), {"by": self.id})
             set_timer(changes, expires_at, deletion(SETUP_TABLE, replaced_key(last.id)))
@@ -170,7 +170,7 @@ class BroadcastRun:
             if now < progress.trial_ends:
                 return min(progress.trial_ends, self.expires_at)
             counts = progress.variants
-            users, opens = [one.trial_users for one in counts], [one.trial_opened for one in counts]
+            users, opens = [variant.trial_users for variant in counts], [variant.trial_opened for variant in counts]
             progress.best = experiment.best_variant(users, opens)
         return None if first is None else min(first.slot.due, self.expires_at)
 

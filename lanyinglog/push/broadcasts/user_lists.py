@@ -155,7 +155,7 @@ def parse_user_list(
     if (
         header is None
         and columns.header is None
-        and (late := next((one for one in head if _is_roster_title(one[1])), None))
+        and (late := next((line for line in head if _is_roster_title(line[1])), None))
     ):
         warnings.append(f"line {late[0]}: {late[1][0]!r} is taken for a user, and not for a header")
     if formatted := next(filter(FORMATTED_ID.fullmatch, users), None):

@@ -242,7 +242,9 @@ class DeviceList:
         self._columns = {name: at for at, name in enumerate(fields)}
 
     def _read_header(self, number: int, cells: Sequence[str], titles: Sequence[str]) -> None:
-        found = {name: [at for at, one in enumerate(titles) if title.fullmatch(one)] for name, title in _TITLES.items()}
+        found = {
+            name: [at for at, cell in enumerate(titles) if title.fullmatch(cell)] for name, title in _TITLES.items()
+        }
         self._is_onesignal = _ONESIGNAL_TITLES.issubset(titles)
         self._states = state_columns(cells, self._active, self._warn_once)
         if self._is_onesignal:  # its timezone is a number of seconds
@@ -282,7 +284,9 @@ class DeviceList:
             columns = [at for at, title in enumerate(titles) if title == self._token_title]
         else:
             columns = [
-                at for at, one in enumerate(titles) if _TITLES["token"].fullmatch(one) or _LIKE_TOKEN.fullmatch(one)
+                at
+                for at, title in enumerate(titles)
+                if _TITLES["token"].fullmatch(title) or _LIKE_TOKEN.fullmatch(title)
             ]
         columns = [at for at in columns if at not in taken]
         if len({titles[at] for at in columns}) != 1:

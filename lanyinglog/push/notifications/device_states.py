@@ -55,7 +55,7 @@ def state_columns(header: Sequence[str], active: Sequence[str], warn: Callable[[
 
 
 def _reader(title: str, on: str, off: str, warn: Callable[[str], None] | None = None) -> StateReader:
-    is_on, is_off = (re.compile(one, re.IGNORECASE | re.DOTALL).fullmatch for one in (on, off))
+    is_on, is_off = (re.compile(pattern, re.IGNORECASE | re.DOTALL).fullmatch for pattern in (on, off))
 
     def is_active(cell: str) -> bool:
         value = "" if NO_VALUE.fullmatch(cell) else cell.removesuffix(".0")  # pandas writes 1.0 in a column with gaps

@@ -75,7 +75,7 @@ class InboxEntry:
 
     def to_json(self) -> dict[str, Any]:
         """The fields of the entry that the user is shown, for JSON."""
-        shown = {name: one for name, one in self.notification.to_json().items() if name in _SHOWN}
+        shown = {name: value for name, value in self.notification.to_json().items() if name in _SHOWN}
         broadcast = self.audience is not None
         return {"id": self.id, **shown, "created": self.created_at, "read": self.read, "broadcast": broadcast}
 
@@ -122,7 +122,10 @@ def _in_all_languages(notification: Notification, template: Template | None) -> 
         shown = {language: template.render(notification, language).to_json() for language in template.languages}
     except BadRequest:
         return None
-    languages = {tag: {name: one[name] for name in _TRANSLATED if name in one} for tag, one in shown.items()}
+    languages = {
+        tag: {name: translation[name] for name in _TRANSLATED if name in translation}
+        for tag, translation in shown.items()
+    }
     return shown[template.default] | {"languages": languages}
 
 
@@ -175,7 +178,7 @@ class InboxIndex:
         It needs none of the user's own rows.
         """
         keys = {id: key for key, id in self.collapse.items()}
-        keys |= {one.id: one.notification.collapse or one.id for one in broadcasts}
+        keys |= {entry.id: entry.notification.collapse or entry.id for entry in broadcasts}
         newest = {keys.get(id, id): id for id in sorted({*self.ids, *keys})}
         listed = sorted(id for id in newest.values() if created_at(id) > now - INBOX_AGE_S_MAX)[-INBOX_MAX:]
         return [id for id in listed if not self.is_read(id)]

@@ -51,19 +51,19 @@ def _nearest(tag: str, available: Iterable[str]) -> str | None:
     """
     language, script, region = _parts(tag)
 
-    def nearness(other: str) -> tuple[bool, ...]:
-        _, its_script, its_region = _parts(other)
-        its_code = other.partition("-")[0]
-        by_language = other == tag, its_code == tag.partition("-")[0], its_code == language
+    def nearness(candidate: str) -> tuple[bool, ...]:
+        _, its_script, its_region = _parts(candidate)
+        its_code = candidate.partition("-")[0]
+        by_language = candidate == tag, its_code == tag.partition("-")[0], its_code == language
         return *by_language, its_script == script, its_script is None, its_region == region, its_region is None
 
-    return max((one for one in available if _parts(one)[0] == language), key=nearness, default=None)
+    return max((candidate for candidate in available if _parts(candidate)[0] == language), key=nearness, default=None)
 
 
 def _parts(tag: str) -> tuple[str, str | None, str | None]:
     language, *rest = tag.split("-")
-    script = next((one for one in rest if len(one) == 4), None)
-    region = next((one for one in rest if len(one) < 4), None)
+    script = next((subtag for subtag in rest if len(subtag) == 4), None)
+    region = next((subtag for subtag in rest if len(subtag) < 4), None)
     if language == "zh" and script is None:
         script = "Hant" if region in _TRADITIONAL_REGIONS else "Hans"
     return _NEAR_LANGUAGES.get(language, language), script, region

@@ -35,7 +35,9 @@ def owner_keys(provider: str, token: str) -> frozenset[str]:
     if spelt_as(provider, token) is None:
         return frozenset([device_id(provider, token)])
     usual = usual_spellings(provider, token)
-    return frozenset([_shared_key(provider, usual[0]), *(device_id(provider, one) for one in {token, *usual})])
+    return frozenset(
+        [_shared_key(provider, usual[0]), *(device_id(provider, spelling) for spelling in {token, *usual})]
+    )
 
 
 def shared_key(provider: str, token: str) -> str | None:

@@ -74,38 +74,44 @@ class PlannerRound:
             return _PlannerInput(message, user, flaw=flaw_of(error))
         return parsed
 
-    def _add_keys(self, one: _PlannerInput) -> None:
+    def _add_keys(self, parsed: _PlannerInput) -> None:
         users, setup = self.keys[names.USERS_TABLE], self.keys[names.SETUP_TABLE]
-        if one.type is CommandType.IMPORT:
-            users.add(names.profile_key(one.user))
+        if parsed.type is CommandType.IMPORT:
+            users.add(names.profile_key(parsed.user))
             return
-        users.update((names.history_key(one.user), names.index_key(one.user)))
-        if one.type is CommandType.RECORD and "held" not in one.fields and not one.fields["receipt"].get("broadcast"):
+        users.update((names.history_key(parsed.user), names.index_key(parsed.user)))
+        if (
+            parsed.type is CommandType.RECORD
+            and "held" not in parsed.fields
+            and not parsed.fields["receipt"].get("broadcast")
+        ):
             return
-        users.add(names.profile_key(one.user))
-        if one.type is CommandType.REPORT:
-            users.add(names.counts_key(one.user))
-            setup.add(names.broadcast_key(check_id(one.fields["id"])))
-        elif one.type is CommandType.REGISTER:
-            if key := shared_key(text(one.fields["provider"]), text(one.fields["token"])):
+        users.add(names.profile_key(parsed.user))
+        if parsed.type is CommandType.REPORT:
+            users.add(names.counts_key(parsed.user))
+            setup.add(names.broadcast_key(check_id(parsed.fields["id"])))
+        elif parsed.type is CommandType.REGISTER:
+            if key := shared_key(text(parsed.fields["provider"]), text(parsed.fields["token"])):
                 self.keys[names.TOKENS_TABLE].add(key)
-        elif one.type is CommandType.WAKE:
-            self.keys.add_rules(Notification.from_json(one.fields["notification"]))
-        elif one.notification is not None:
-            self.keys.add_rules(one.notification)
+        elif parsed.type is CommandType.WAKE:
+            self.keys.add_rules(Notification.from_json(parsed.fields["notification"]))
+        elif parsed.notification is not None:
+            self.keys.add_rules(parsed.notification)
 
     def further_keys(self, rows: RowsByTable) -> RowKeys:
         """Returns the keys for a second read, which depend on the ``rows`` of the first: older steps, memberships for
         broadcasts, and owners of devices.
         """
         keys, touched = RowKeys(), defaultdict[str, list[str]](list)
-        for one in self._inputs:
-            if one.id is not None:
-                touched[one.user].append(one.id)
-            if one.type is CommandType.REPORT and (key := membership_to_check(one.user, one.fields["id"], rows)):
+        for parsed in self._inputs:
+            if parsed.id is not None:
+                touched[parsed.user].append(parsed.id)
+            if parsed.type is CommandType.REPORT and (
+                key := membership_to_check(parsed.user, parsed.fields["id"], rows)
+            ):
                 keys[names.MEMBERS_TABLE].add(key)
-            if one.type is CommandType.EXPIRE:
-                for device in profile_of(rows[names.USERS_TABLE].get(names.profile_key(one.user))).devices.values():
+            if parsed.type is CommandType.EXPIRE:
+                for device in profile_of(rows[names.USERS_TABLE].get(names.profile_key(parsed.user))).devices.values():
                     keys[names.TOKENS_TABLE].update(owner_keys(device.provider, device.token))
         for user, ids in touched.items():
             history = decisions_of(rows[names.USERS_TABLE].get(names.history_key(user)))
@@ -120,23 +126,23 @@ class PlannerRound:
         """Plans the first messages, as many as fit into one transaction. Returns their number."""
         planners: dict[str, UserPlanner] = {}
         unwritten_bytes = done = 0
-        for one in self._inputs:
+        for parsed in self._inputs:
             if done and changes.bytes + unwritten_bytes >= FULL_BYTES:
                 break
             done += 1
-            if one.flaw is not None:
-                _refuse(one, one.flaw, changes, now)
+            if parsed.flaw is not None:
+                _refuse(parsed, parsed.flaw, changes, now)
                 continue
-            if one.type is CommandType.EXPIRE_TOKEN:
-                _expire_token(one.fields["device"], rows, changes, now, is_final="final" in one.fields)
+            if parsed.type is CommandType.EXPIRE_TOKEN:
+                _expire_token(parsed.fields["device"], rows, changes, now, is_final="final" in parsed.fields)
                 continue
-            if (planner := planners.get(one.user)) is None:
-                movable = self._movable.get(one.user, ())
-                planner = UserPlanner(one.user, rows, changes, now, movable, self._why_for_old_clients)
-                planners[one.user] = planner
+            if (planner := planners.get(parsed.user)) is None:
+                movable = self._movable.get(parsed.user, ())
+                planner = UserPlanner(parsed.user, rows, changes, now, movable, self._why_for_old_clients)
+                planners[parsed.user] = planner
                 unwritten_bytes += planner.stored_bytes
-            unwritten_bytes += len(one.message.payload) + _GROWTH_BYTES
-            _apply(planner, one, changes, now)
+            unwritten_bytes += len(parsed.message.payload) + _GROWTH_BYTES
+            _apply(planner, parsed, changes, now)
         for planner in planners.values():
             planner.finish()
         return done
@@ -150,21 +156,21 @@ def _id_in(message: LoggedMessage, type: CommandType | None, fields: Mapping[str
     return check_id(fields["id"]) if type in (CommandType.WAKE, CommandType.REPORT) else None
 
 
-def _apply(planner: UserPlanner, one: _PlannerInput, changes: Changes, now: float) -> None:
-    if one.notification is not None:
-        planner.notify(notification_id(one.message.timestamp), one.notification)
+def _apply(planner: UserPlanner, parsed: _PlannerInput, changes: Changes, now: float) -> None:
+    if parsed.notification is not None:
+        planner.notify(notification_id(parsed.message.timestamp), parsed.notification)
         return
-    assert one.type is not None
+    assert parsed.type is not None
     try:
-        planner.run(one.type, one.fields, one.message.timestamp)
+        planner.run(parsed.type, parsed.fields, parsed.message.timestamp)
     except MALFORMED as error:
-        _refuse(one, flaw_of(error), changes, now)
+        _refuse(parsed, flaw_of(error), changes, now)
 
 
-def _refuse(one: _PlannerInput, flaw: str, changes: Changes, now: float) -> None:
-    message = one.message
-    if one.user and message.topic == NOTIFY_TOPIC:
-        Receipt(notification_id(message.timestamp), one.user, ReceiptStatus.FAILED, now, flaw).add_to(changes)
+def _refuse(parsed: _PlannerInput, flaw: str, changes: Changes, now: float) -> None:
+    message = parsed.message
+    if parsed.user and message.topic == NOTIFY_TOPIC:
+        Receipt(notification_id(message.timestamp), parsed.user, ReceiptStatus.FAILED, now, flaw).add_to(changes)
     changes.event("message_malformed", topic=message.topic, seq=message.seq, reason=flaw)
 
 

@@ -116,7 +116,7 @@ def _read_off(value: object) -> tuple[str, ...]:
 
 def _read_consent(value: object) -> dict[str, bool | None]:
     answers = {} if value is None else value
-    if not isinstance(answers, Mapping) or not all(isinstance(one, bool | None) for one in answers.values()):
+    if not isinstance(answers, Mapping) or not all(isinstance(answer, bool | None) for answer in answers.values()):
         raise BadRequest(f"consent must map categories to true or false, like {{'offers': true}}, not {value!r:.99}")
     if len(answers) > CHOICES_MAX:
         raise BadRequest(f"consent has {len(answers)} categories; at most {CHOICES_MAX} are allowed")
@@ -262,16 +262,20 @@ class Profile:
         """The languages to try, in order: the user's choice, and then that of ``device``. For the inbox, the second is
         that of the newest device with one.
         """
-        device = device or next((one for one in reversed(self.devices.values()) if one.language), None)
+        device = device or next(
+            (candidate for candidate in reversed(self.devices.values()) if candidate.language), None
+        )
         return tuple(filter(None, (self.preferences.language, device.language if device else None)))
 
     def device(self, id: str | None) -> Device | None:
         """The device that has ``id``, also as an alias."""
-        return self.devices.get(id or "") or next((one for one in self.devices.values() if id in one.aliases), None)
+        return self.devices.get(id or "") or next(
+            (device for device in self.devices.values() if id in device.aliases), None
+        )
 
     def to_json(self) -> dict[str, Any]:
         defaults, stored = NO_PREFERENCES.to_json(), _renamed(self.preferences, ascii_alias)
-        chosen = {name: one for name, one in stored.to_json().items() if one != defaults.get(name)}
+        chosen = {name: value for name, value in stored.to_json().items() if value != defaults.get(name)}
         return {
             "preferences": chosen,
             "devices": [device.to_row() for device in self.devices.values()],
@@ -282,10 +286,10 @@ class Profile:
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Self:
-        devices = [Device.from_row(one) for one in value.get("devices", ())]
+        devices = [Device.from_row(row) for row in value.get("devices", ())]
         return cls(
             _stored_preferences(value.get("preferences", {})),
-            _one_for_each_address(devices) if len(devices) > 1 else {one.id: one for one in devices},
+            _one_for_each_address(devices) if len(devices) > 1 else {device.id: device for device in devices},
             int(value.get("applied", 0)),
             seconds(value.get("expiry", 0)),
             bool(value.get("chose_zone")),

@@ -37,7 +37,7 @@ class QuietHours(NamedTuple):
         listed = value if isinstance(value, list | tuple) else ()
         parts = value.split("-") if isinstance(value, str) else listed
         found = [_TIME.fullmatch(part.strip()) if isinstance(part, str) else None for part in parts]
-        times = [int(one[1] or 0) * 3_600 + int(one[2] or 0) * 60 for one in found if one]
+        times = [int(match[1] or 0) * 3_600 + int(match[2] or 0) * 60 for match in found if match]
         if not len(found) == len(times) == 2:
             raise BadRequest(f"quiet hours are two times of day, like 22:00-08:00, not {value!r:.99}")
         if times[0] == times[1]:

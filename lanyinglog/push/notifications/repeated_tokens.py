@@ -24,7 +24,9 @@ class RepeatedTokens:
         self._keep_first = keep_first
         # No two vendors issue the same token. Plug-ins may share one, such as a phone number.
         vendors = {name: kind for name, kind in kinds.items() if kind in BUILT_IN and kind != "console"}
-        self._other_vendors = {name: [one for one in vendors if vendors[one] != vendors[name]] for name in vendors}
+        self._other_vendors = {
+            name: [provider for provider in vendors if vendors[provider] != vendors[name]] for name in vendors
+        }
         self._active: dict[int, int] = {}  # by address: 32 bits each for its user, its other fields, and its line
         self._inactive: dict[int, int] = {}  # the line, by address and user
         self.contested: set[int] = set()

@@ -82,7 +82,9 @@ def cap_of(notification: Notification, category: Category | None) -> Cap | None:
 def usable_devices(profile: Profile, providers: Sequence[str] | None = None) -> list[Device]:
     """The user's devices that are not suspended. If a notification names ``providers``, only their devices count."""
     devices = profile.devices.values()
-    return [one for one in devices if one.suspended is None and (providers is None or one.provider in providers)]
+    return [
+        device for device in devices if device.suspended is None and (providers is None or device.provider in providers)
+    ]
 
 
 def lacks_devices(profile: Profile, providers: Sequence[str] | None = None) -> Objection | None:

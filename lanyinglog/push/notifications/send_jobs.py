@@ -145,7 +145,7 @@ class SendJob:
 
 
 def _texts(value: Any) -> dict[str, str] | None:
-    return None if value is None else {text(name): text(one) for name, one in value.items()}
+    return None if value is None else {text(name): text(item) for name, item in value.items()}
 
 
 def add_send_jobs(changes: Changes, job: SendJob, targets: Iterable[Target]) -> None:

@@ -128,7 +128,7 @@ class Template:
             raise BadRequest(f"a template needs texts by language, like {example}, not {languages!r:.99}")
         if not isinstance(vendor_ids, Mapping | None):
             raise BadRequest(f"vendor_ids has an id for each provider, like {{'xiaomi': '7'}}, not {vendor_ids!r:.99}")
-        texts = {check_language(tag): _translation(tag, one) for tag, one in languages.items()}
+        texts = {check_language(tag): _translation(tag, translation) for tag, translation in languages.items()}
         if len(texts) < len(languages):
             raise BadRequest(f"two of these are the same language: {', '.join(languages):.200}")
         default = next(iter(texts)) if default is None else check_language(default)
@@ -173,7 +173,10 @@ class Template:
         texts = self.languages[language]
         title, body, actions = filled(texts.title), texts.body and filled(texts.body), notification.actions
         if actions and (titles := texts.actions):
-            actions = [{**one, "title": filled(titles[one["id"]])} if one["id"] in titles else one for one in actions]
+            actions = [
+                {**action, "title": filled(titles[action["id"]])} if action["id"] in titles else action
+                for action in actions
+            ]
         try:
             return replace(notification, title=title, body=body, actions=actions, template=None, args=None)
         except BadRequest as error:
@@ -191,8 +194,8 @@ class Template:
     def from_json(cls, value: Mapping[str, Any]) -> Self:
         """Reads a row. Raises one of `rows.MALFORMED`."""
         languages = {
-            tag: Translation(one["title"], one.get("body"), one.get("actions"))
-            for tag, one in value["languages"].items()
+            tag: Translation(row["title"], row.get("body"), row.get("actions"))
+            for tag, row in value["languages"].items()
         }
         return cls(value["name"], value["default"], languages, dict(value.get("vendor_ids", {})))
 

@@ -45,13 +45,13 @@ _SETTING = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,39}")
 
 def vendor_categories(value: object) -> VendorCategories:
     """Checks the shape of a category's vendor settings, and returns them with numbers as text. Raises `BadRequest`."""
-    if not (isinstance(value, Mapping) and all(isinstance(one, Mapping) for one in value.values())):
+    if not (isinstance(value, Mapping) and all(isinstance(settings, Mapping) for settings in value.values())):
         example = '{"vivo": {"category": "ORDER"}}'
         raise BadRequest(f"vendor must have the settings of each provider, like {example}, not {value!r:.99}")
-    if len(value) > PROVIDERS_MAX or any(len(one) > SETTINGS_MAX for one in value.values()):
+    if len(value) > PROVIDERS_MAX or any(len(settings) > SETTINGS_MAX for settings in value.values()):
         raise BadRequest(f"a category has up to {SETTINGS_MAX} vendor settings for each of {PROVIDERS_MAX} providers")
     return {
-        check_provider(provider): {name: _text(provider, name, one) for name, one in settings.items()}
+        check_provider(provider): {name: _text(provider, name, setting) for name, setting in settings.items()}
         for provider, settings in value.items()
         if settings
     }

@@ -146,7 +146,9 @@ def _for_apple(content: PushContent) -> dict[str, Any]:
     whole = overridden(own, content.apns_overrides, "id")
     payload = {name: value for name, value in whole.items() if value != own.get(name)}
     if isinstance(aps := whole.get("aps"), Mapping):
-        payload["aps"] = {name: one for name, one in aps.items() if name != "alert" or one != own["aps"].get(name)}
+        payload["aps"] = {
+            name: value for name, value in aps.items() if name != "alert" or value != own["aps"].get(name)
+        }
     return {"headers": apple_headers(content), "payload": payload}
 
 
@@ -179,8 +181,8 @@ def _failure(response: HttpResponse, now: float) -> SendResult:
 
 
 def _blames_token(error: object) -> bool:
-    violations = (one for detail in members(error, "details") for one in members(detail, "fieldViolations"))
-    return any(isinstance(one, dict) and one.get("field") == "message.token" for one in violations)
+    violations = (violation for detail in members(error, "details") for violation in members(detail, "fieldViolations"))
+    return any(isinstance(violation, dict) and violation.get("field") == "message.token" for violation in violations)
 
 
 def _fcm_code(details: object) -> object:

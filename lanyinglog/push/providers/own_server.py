@@ -61,7 +61,7 @@ class OwnServer(Provider):
             raise ConfigError(f"--url is not valid: {error}") from None
         try:
             secrets = re.split(r"\s+(?=whsec_)", settings["secret_file"].strip())
-            self._keys = [from_base64(one.removeprefix("whsec_")) for one in secrets]
+            self._keys = [from_base64(secret.removeprefix("whsec_")) for secret in secrets]
         except ValueError:
             self._keys = [b""]
         if len(self._keys) > SECRETS_MAX:

@@ -221,7 +221,7 @@ class RequestWindows:
 
     def succeeded(self, service: str, began_at: float, now: float) -> None:
         if now - began_at >= SLOW_S:
-            self._late_until = {one: until for one, until in self._late_until.items() if until > now}
+            self._late_until = {late: until for late, until in self._late_until.items() if until > now}
             self._late_until[service] = now + LATE_FOR_S
         elif self._late_until.get(service, now) <= now:
             self._quick_until = now + QUICK_FOR_S

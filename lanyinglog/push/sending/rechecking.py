@@ -55,7 +55,7 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
     named = None if job.provider in FIXED_NAMES else named_kind(setup.get(kind_key(job.provider)))
     kept: list[Target] = []
     held: dict[float, list[Target]] = {}
-    profiles = {one.user: shared_profile_of(users.get(names.profile_key(one.user))) for one in job.targets}
+    profiles = {target.user: shared_profile_of(users.get(names.profile_key(target.user))) for target in job.targets}
     objections = {
         user: cancelled
         or rules.has_left(rows[names.MEMBERS_TABLE], job.audience, user)
@@ -75,7 +75,9 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
         elif not is_owner(rows[names.TOKENS_TABLE], device, target.user):
             reason = "another user has registered the device"
             report(changes, job, target, ReceiptStatus.SKIPPED, reason, now, device="remove")
-        elif device.id != target.device and (target.user, device.id) in {(one.user, one.device) for one in job.targets}:
+        elif device.id != target.device and (target.user, device.id) in {
+            (listed.user, listed.device) for listed in job.targets
+        }:
             report(changes, job, target, ReceiptStatus.SKIPPED, "the device had two spellings", now)
         elif objection is None:
             kept.append(Target.of(target.user, device))

@@ -74,8 +74,8 @@ def attempts_prefix(webhook: str) -> str:
 def recent(attempts: Iterable[DeliveryAttempt]) -> list[DeliveryAttempt]:
     """The ``attempts`` that are within the limits, newest first."""
     counts, kept = Counter[tuple[str, int]](), []
-    for one in sorted(attempts, key=attrgetter("time"), reverse=True):
-        counts[one.log, one.seq] += 1
-        if counts[one.log, one.seq] <= ATTEMPTS_PER_MESSAGE_MAX:
-            kept.append(one)
+    for attempt in sorted(attempts, key=attrgetter("time"), reverse=True):
+        counts[attempt.log, attempt.seq] += 1
+        if counts[attempt.log, attempt.seq] <= ATTEMPTS_PER_MESSAGE_MAX:
+            kept.append(attempt)
     return kept[:ATTEMPTS_MAX]

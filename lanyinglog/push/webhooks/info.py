@@ -105,7 +105,7 @@ def describe_webhook(
     return WebhookInfo(
         name=endpoint.name,
         url=endpoint.url,
-        filters=[one for one in row.get("filters", ()) if one != own_topic(endpoint.name)],
+        filters=[filter for filter in row.get("filters", ()) if filter != own_topic(endpoint.name)],
         created=endpoint.created,
         why=why,
         words=words,
@@ -160,7 +160,7 @@ def _lasting_failure(answers: Sequence[Mapping[str, Any]], now: float) -> str | 
 
     A pusher's circuit breaker needs several keys, and forgets them at a restart. The answers are stored.
     """
-    successes = [one for one in answers if re.match(r"2\d\d\b", one["answer"])]
+    successes = [dated for dated in answers if re.match(r"2\d\d\b", dated["answer"])]
     if not answers or (successes and (successes[0] is answers[0] or now - successes[0]["time"] < UNDELIVERED_S)):
         return None
     return str(answers[0]["answer"])

@@ -34,7 +34,7 @@ _VALIDATOR = json.JSONDecoder(parse_constant=_no_constant, parse_int=len, parse_
 
 def webhook_id(seq: int, lineage: Lineage) -> str:
     """Names a message for deduplication. A restored log assigns seqs again, so it has the era that stored ``seq``."""
-    era = next((one for one in reversed(lineage) if one.first_seq <= seq), "0")
+    era = next((era for era in reversed(lineage) if era.first_seq <= seq), "0")
     return f"msg_{era}_{seq}"
 
 

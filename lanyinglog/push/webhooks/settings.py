@@ -76,7 +76,9 @@ class WebhookLimits:
 
 def check_headers(headers: object) -> dict[str, str]:
     """``headers`` with names in lower case. Raises `BadRequest` for any that could change the rest of a request."""
-    if not isinstance(headers, Mapping) or not all(isinstance(part, str) for one in headers.items() for part in one):
+    if not isinstance(headers, Mapping) or not all(
+        isinstance(part, str) for header in headers.items() for part in header
+    ):
         raise BadRequest("headers must map names to values, both text, such as {'authorization': 'Bearer ...'}")
     if len(headers) > HEADERS_MAX or sum(len(name) + len(value) for name, value in headers.items()) > HEADER_BYTES_MAX:
         raise BadRequest(f"a webhook has up to {HEADERS_MAX} headers, with {HEADER_BYTES_MAX:,} bytes in all")

@@ -86,7 +86,7 @@ class SendBacklog:
         return now - self._moved[group][1]
 
     async def _send_groups(self) -> list[str]:
-        return [one.topic.removeprefix("$") for one in await self._client.topics(send_topic("*", bulk=True))]
+        return [info.topic.removeprefix("$") for info in await self._client.topics(send_topic("*", bulk=True))]
 
 
 async def is_planning_behind(client: Client) -> bool:

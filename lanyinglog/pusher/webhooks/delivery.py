@@ -141,7 +141,7 @@ class WebhookDelivery:
         earlier one of this name.
         """
         statuses = await read_status(self._context.client, "webhook", self._name)
-        return any(one.problem == "down" and (one.since or 0) >= endpoint.created for one in statuses)
+        return any(status.problem == "down" and (status.since or 0) >= endpoint.created for status in statuses)
 
     def _follow(self, endpoint: Endpoint | None) -> None:
         """Switches to the settings in ``endpoint``. After a change of a setting, a retry, a pause or a resume, it
@@ -340,6 +340,6 @@ def _message(job: Job) -> Message:
 
 def _arguments(options: Mapping[str, Any]) -> dict[str, Any]:
     """The arguments of `Client.work` that create a group with ``options``."""
-    backoff = [one / 1_000 for one in options.get("backoff_ms", ())] or None
+    backoff = [wait_ms / 1_000 for wait_ms in options.get("backoff_ms", ())] or None
     same = {name: options[name] for name in ("mode", "max_deliver", "hold")}
     return {**same, "ack_timeout": options["ack_timeout_s"], "backoff": backoff}

@@ -68,7 +68,7 @@ class AttemptHistory:
         self._uncleaned += len(attempts)
         try:
             await self._client.publish_batch(
-                [tables.put(ATTEMPTS_TABLE, one.key(name), one.encode()) for one in attempts]
+                [tables.put(ATTEMPTS_TABLE, attempt.key(name), attempt.encode()) for attempt in attempts]
             )
         except LanyingError:
             self._unwritten = deque([*attempts, *self._unwritten], maxlen=ATTEMPTS_MAX)
@@ -81,6 +81,6 @@ class AttemptHistory:
         rows = self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(self._report.name))
         stored = {row.key: DeliveryAttempt.decode(row.value) async for row in rows}
         kept = set(recent(filter(None, stored.values())))
-        old = [tables.delete(ATTEMPTS_TABLE, key) for key, one in stored.items() if one not in kept]
+        old = [tables.delete(ATTEMPTS_TABLE, key) for key, attempt in stored.items() if attempt not in kept]
         for at in range(0, len(old), ATTEMPTS_MAX):
             await self._client.publish_batch(old[at : at + ATTEMPTS_MAX])

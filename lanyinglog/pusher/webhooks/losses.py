@@ -26,12 +26,12 @@ async def watch_losses(context: PusherContext, deliveries: Mapping[str, WebhookD
         await trio.sleep(CHECK_S)
         with suppress(LanyingError):  # the deliveries report an unavailable cluster
             webhooks = await context.client.webhooks.list() if deliveries else []
-            announced = {one.name: min(one.missed, announced.get(one.name, 0)) for one in webhooks}
-            for one in webhooks:
-                if one.name in deliveries:
-                    deliveries[one.name].meter.missed = one.missed
-            for one in webhooks:
-                if one.missed and one.missed >= 2 * announced[one.name]:
-                    log.warning("webhook_missed", name=one.name, missed=one.missed, note=_UPPER_BOUND)
-                    await context.client.publish_batch([webhook_event("missed", one.name, missed=one.missed)])
-                    announced[one.name] = one.missed
+            announced = {webhook.name: min(webhook.missed, announced.get(webhook.name, 0)) for webhook in webhooks}
+            for webhook in webhooks:
+                if webhook.name in deliveries:
+                    deliveries[webhook.name].meter.missed = webhook.missed
+            for webhook in webhooks:
+                if webhook.missed and webhook.missed >= 2 * announced[webhook.name]:
+                    log.warning("webhook_missed", name=webhook.name, missed=webhook.missed, note=_UPPER_BOUND)
+                    await context.client.publish_batch([webhook_event("missed", webhook.name, missed=webhook.missed)])
+                    announced[webhook.name] = webhook.missed

@@ -23,7 +23,7 @@ async def wait_for_turn(describe: Describe) -> None:
 
 
 async def has_turn(describe: Describe, member: str) -> bool:
-    workers = [one["member"] for one in (await describe())["workers"] if not one["silent"]]
+    workers = [worker["member"] for worker in (await describe())["workers"] if not worker["silent"]]
     return not workers or workers[0] == member
 
 

@@ -75,7 +75,7 @@ class _KnownEdge:
         return "vanished" if self.is_lost or now - self.heard_at > SILENT_S else "running"
 
     def next_question(self) -> _Question | None:
-        return next((one for one in self.questions.values() if not one.is_sent), None)
+        return next((question for question in self.questions.values() if not question.is_sent), None)
 
 
 class EdgeRegistry:
@@ -161,8 +161,8 @@ class EdgeRegistry:
     def without_presence(self) -> str | None:
         """The name of a running edge whose release does not report its users to `presence.relay`, if there is one."""
         now = trio.current_time()
-        earlier = (one for one in self._edges.values() if not one.reports_presence and one.state(now) == "running")
-        return next((one.report["edge"] for one in earlier), None)
+        earlier = (edge for edge in self._edges.values() if not edge.reports_presence and edge.state(now) == "running")
+        return next((edge.report["edge"] for edge in earlier), None)
 
     def _running(self) -> list[tuple[str, _KnownEdge]]:
         now = trio.current_time()

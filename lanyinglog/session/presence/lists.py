@@ -218,7 +218,7 @@ class PresenceLists:
             else:
                 users.users.discard(user)
             self._change(users)
-        for users in [one for one in self._changed if one.due_at <= self._now]:
+        for users in [changed for changed in self._changed if changed.due_at <= self._now]:
             self._changed.remove(users)
             names = frozenset(users.users) if len(users.users) <= NAMES_MAX else None
             users.published = _Published(names, len(users.users), users.is_settled)
@@ -230,7 +230,7 @@ class PresenceLists:
         """At the limit of topics or of listed users, ends the watches of an end user who has over a tenth of them."""
         if len(self._lists) >= TOPICS_MAX:
             self._end_greediest(lambda _: 1, TOPICS_MAX, "topics")
-        elif sum([len(one.users) for one in self._lists.values()]) > LISTED_MAX:
+        elif sum([len(listed.users) for listed in self._lists.values()]) > LISTED_MAX:
             self._end_greediest(lambda users: min(len(users.users), LISTED_MAX // 10), LISTED_MAX, "users")
 
     def _end_greediest(self, size_of: Callable[[_UserList], int], limit: int, noun: str) -> None:
@@ -240,5 +240,7 @@ class PresenceLists:
         for owner, size in held.most_common(1):
             if size > limit // 10:
                 error = BadRequest(f"you watch the presence of {size:,} {noun}, and this process is full: watch fewer")
-                for watch in (one for users in self._lists.values() for one in users.watches if one.owner == owner):
+                for watch in (
+                    watch for users in self._lists.values() for watch in users.watches if watch.owner == owner
+                ):
                     watch.end(error)

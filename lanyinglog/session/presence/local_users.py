@@ -82,8 +82,8 @@ class LocalUsers:
 
     def _begin(self, topic: str) -> None:
         # The index takes a wildcard of ``topic`` for an ordinary token, and so finds a few too many.
-        covering = [one for one in self._filters.among([topic]) if covers(one, topic)]
-        users = self._watched[topic] = Counter(user for one in covering for user in self._clients[one])
+        covering = [filter for filter in self._filters.among([topic]) if covers(filter, topic)]
+        users = self._watched[topic] = Counter(user for filter in covering for user in self._clients[filter])
         self._rows.append((PresenceStep.BEGIN, topic, ""))
         self._rows.extend((PresenceStep.JOIN, topic, user) for user in users)
 
@@ -92,10 +92,10 @@ class LocalUsers:
         if filters:
             self._indexed[client] = filters
         if filters != before:
-            for one in set(filters).difference(before):
-                self._count(one, client.user, 1)
-            for one in set(before).difference(filters):
-                self._count(one, client.user, -1)
+            for filter in set(filters).difference(before):
+                self._count(filter, client.user, 1)
+            for filter in set(before).difference(filters):
+                self._count(filter, client.user, -1)
 
     def _count(self, filter: str, user: str, change: int) -> None:
         if filter not in self._clients:

@@ -101,8 +101,8 @@ class PresenceRelay:
         self._topics[topic].watchers.discard(process)
         if not self._topics[topic].watchers:
             del self._topics[topic]
-            for one in self._processes:
-                one.users.pop(topic, None)
+            for reporter in self._processes:
+                reporter.users.pop(topic, None)
             _tell(self._processes, (PresenceStep.UNWATCH, topic, ""))
 
     def _forget_users(self, process: LinkedProcess, topic: str) -> None:

@@ -45,4 +45,4 @@ def variant_for(broadcast: str, user: str, *, variants: int, best: int | None) -
 
 def best_variant(users: Sequence[int], opens: Sequence[int]) -> int:
     """The variant with the highest rate of opens in the trial; the first of equals."""
-    return max(range(len(users)), key=lambda one: opens[one] / users[one] if users[one] else 0.0)
+    return max(range(len(users)), key=lambda variant: opens[variant] / users[variant] if users[variant] else 0.0)

@@ -45,10 +45,10 @@ class GroupSums:
         return cls(users, opens, users, opens, opens)
 
     def __add__(self, other: GroupSums) -> GroupSums:
-        return GroupSums(*(one + two for one, two in zip(self.as_list(), other.as_list(), strict=True)))
+        return GroupSums(*(ours + theirs for ours, theirs in zip(self.as_list(), other.as_list(), strict=True)))
 
     def __mul__(self, users: int) -> GroupSums:
-        return GroupSums(*(one * users for one in self.as_list()))
+        return GroupSums(*(total * users for total in self.as_list()))
 
     def as_list(self) -> list[int]:
         return [self.assigned, self.opens, self.assigned_squares, self.opens_squares, self.products]

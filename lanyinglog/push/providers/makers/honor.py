@@ -53,7 +53,8 @@ class Honor(MakerWithLogin):
             importance=content.vendor.get("importance", "LOW"),
             clickAction=click_action(self._intent(extras_of(content))),
             badge=None if badge is None or not launcher else {"badgeClass": launcher, "setNum": min(badge, BADGE_MAX)},
-            buttons=[button(content, one, self._intent, "actionType", "intentType") for one in content.actions] or None,
+            buttons=[button(content, action, self._intent, "actionType", "intentType") for action in content.actions]
+            or None,
         )
 
     def _refused_tokens(self, answer: Mapping[str, Any]) -> Mapping[str, str] | None:

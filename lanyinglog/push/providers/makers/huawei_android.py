@@ -75,7 +75,7 @@ class HuaweiAndroid(MakerWithLogin):
             importance=content.vendor.get("importance"),
             click_action=click_action(self._intent(extras_of(content))),
             badge=None if badge is None or not launcher else {"class": launcher, "set_num": min(badge, BADGE_MAX)},
-            buttons=[button(content, one, self._intent, "action_type", "intent_type") for one in content.actions]
+            buttons=[button(content, action, self._intent, "action_type", "intent_type") for action in content.actions]
             or None,
         )
 

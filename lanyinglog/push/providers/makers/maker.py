@@ -52,7 +52,7 @@ class Maker(Provider):
         if refused is None or not refused.keys() <= set(tokens):
             unknown = SendResult(Verdict.FAIL, f"{code}: the answer does not say which tokens failed", suspect=True)
             return [unknown] * len(devices)
-        return [self._token_result(refused[one], response, now) if one in refused else SENT for one in tokens]
+        return [self._token_result(refused[token], response, now) if token in refused else SENT for token in tokens]
 
     def _refused_tokens(self, answer: Mapping[str, Any]) -> Mapping[str, str] | None:
         """The code of each token that a successful answer lists as failed. None if it hints at unlisted ones."""

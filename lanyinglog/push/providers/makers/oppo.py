@@ -72,8 +72,8 @@ class Oppo(MakerWithLogin):
         return form_request(f"{self._url}/server/v1/message/notification/unicast_batch", form)
 
     def _refused_tokens(self, answer: Mapping[str, Any]) -> Mapping[str, str]:
-        failed = [one for one in members(answer, "data") if isinstance(one, dict) and one.get("errorCode")]
-        return {str(one.get("registrationId")): str(one["errorCode"]) for one in failed}
+        failed = [result for result in members(answer, "data") if isinstance(result, dict) and result.get("errorCode")]
+        return {str(result.get("registrationId")): str(result["errorCode"]) for result in failed}
 
 
 def _message(notification: Mapping[str, Any], id: str, token: str) -> dict[str, Any]:

@@ -66,7 +66,7 @@ def checked_names(settings: Mapping[str, Any], forms: Mapping[str, tuple[str, st
 
 def secret_in(settings: Mapping[str, Any]) -> str:
     secret: str = settings["secret_file"].strip()
-    if secret in (settings.get(one.name) for one in (APP_ID, APP_KEY, CLIENT_ID)):
+    if secret in (settings.get(option.name) for option in (APP_ID, APP_KEY, CLIENT_ID)):
         cause = "it has the app's ID or key instead"
     elif _SECRET.fullmatch(secret):
         return secret
