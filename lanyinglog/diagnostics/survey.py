@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import NodeFailure
@@ -51,6 +51,13 @@ class ClusterSurvey:
     through_edge: bool = False
 
 
+class _Answer(NamedTuple):
+    """The report of one node or edge, and the rows of the edges that it knows."""
+
+    report: NodeReport
+    edge_rows: list[dict[str, Any]]
+
+
 async def survey(
     servers: Servers,
     timeout: float,
@@ -66,22 +73,36 @@ async def survey(
     asked. ``is_brief`` is that of `ask_each`.
     """
 
-    async def with_edges(servers: Servers, link: Multiplexer) -> tuple[NodeReport, list[dict[str, Any]]]:
+    async def with_edges(servers: Servers, link: Multiplexer) -> _Answer:
         report = await question(servers, link)
-        if report.status.get("edge"):
-            return report, (await ask_node(servers, link, "edges"))["rows"]
-        if report.health.get("edges"):
-            with suppress(LanyingError):  # a certificate that may not watch
-                return report, (await ask_node(servers, link, "edges"))["rows"]
-        return report, []
+        return _Answer(report, await _ask_edge_rows(servers, link, report))
 
     answers, silent = await ask_each(servers, with_edges, timeout, is_brief=is_brief)
-    reports = [report for _, (report, _) in answers if not report.status.get("edge")]
-    edges = merge_edges(row for _, (_, rows) in answers for row in rows)
-    addresses = addresses_by_log(reports)
-    ask_log = partial(_survey_log, servers, nodes=reports, timeout=timeout, question=question, is_brief=is_brief)
-    logs = await gather(*(partial(ask_log, name, addresses[name]) for name in addresses if only in (None, name)))
+    reports = []
+    edge_rows = []
+    for _, answer in answers:
+        if not answer.report.status.get("edge"):
+            reports.append(answer.report)
+        edge_rows.extend(answer.edge_rows)
+    edges = merge_edges(edge_rows)
+
+    log_surveys = []
+    for name, addresses in addresses_by_log(reports).items():
+        if only is None or name == only:
+            log_surveys.append(partial(_survey_log, servers, name, addresses, reports, timeout, question, is_brief))
+    logs = await gather(*log_surveys)
     return ClusterSurvey(reports, silent, logs, edges, through_edge=not reports)
+
+
+async def _ask_edge_rows(servers: Servers, link: Multiplexer, report: NodeReport) -> list[dict[str, Any]]:
+    """Asks the process that gave ``report`` for the rows of the edges, if it is an edge or knows of any."""
+    rows: list[dict[str, Any]] = []
+    if report.status.get("edge"):
+        rows = (await ask_node(servers, link, "edges"))["rows"]
+    elif report.health.get("edges"):
+        with suppress(LanyingError):  # a certificate that may not watch
+            rows = (await ask_node(servers, link, "edges"))["rows"]
+    return rows
 
 
 async def _survey_log(
@@ -93,27 +114,38 @@ async def _survey_log(
     question: Question,
     is_brief: bool,
 ) -> SurveyedLog:
-    servers = Servers(
-        [parse_address("client", address) for address in addresses], log=name, timing=main.timing, tls=main.tls
-    )
+    parsed = [parse_address("client", address) for address in addresses]
+    servers = Servers(parsed, log=name, timing=main.timing, tls=main.tls)
     try:
         answers, silent = await ask_each(servers, question, timeout, is_brief=is_brief)
     except Unavailable:
         answers, silent = [], {}
-    return surveyed_log(name, [report for _, report in answers], silent, nodes)
+    reports = [report for _, report in answers]
+    return surveyed_log(name, reports, silent, nodes)
 
 
 def all_rows(main: Sequence[NodeRow], found: ClusterSurvey) -> list[NodeRow | EdgeRow]:
     """The rows of ``main``, of the other logs and of the edges. Rows have a ``log`` only if there are several."""
-    named = [row | {"log": MAIN} for row in main] if found.logs else main
-    return [*named, *(row for log in found.logs for row in log.rows), *found.edges]
+    rows: list[NodeRow | EdgeRow] = []
+    if found.logs:
+        rows.extend(row | {"log": MAIN} for row in main)
+    else:
+        rows.extend(main)
+    for log in found.logs:
+        rows.extend(log.rows)
+    rows.extend(found.edges)
+    return rows
 
 
 def rows_by_log(rows: Iterable[NodeRow | EdgeRow]) -> dict[str, list[NodeRow]]:
     """Groups the nodes' ``rows`` from `all_rows` by their log, and leaves out the edges."""
     logs: dict[str, list[NodeRow]] = {}
-    for row in (cast(NodeRow, row) for row in rows if row["role"] != EDGE_ROLE):
-        logs.setdefault(row.get("log", MAIN), []).append(row)
+    for row in rows:
+        if row["role"] == EDGE_ROLE:
+            continue
+        node_row = cast(NodeRow, row)
+        log = node_row.get("log", MAIN)
+        logs.setdefault(log, []).append(node_row)
     return logs
 
 
@@ -123,7 +155,12 @@ def edges_among(rows: Iterable[NodeRow | EdgeRow]) -> list[EdgeRow]:
 
 def all_findings(main: Sequence[NodeRow], found: ClusterSurvey) -> list[Finding]:
     """Runs all checks that need no more than the survey. ``main`` are the rows of ``main``."""
-    of_nodes = [] if found.through_edge else [*findings(main, found.reports), *check_held_level(found.reports)]
+    of_nodes: list[Finding] = []
+    if not found.through_edge:
+        of_nodes.extend(findings(main, found.reports))
+        of_nodes.extend(check_held_level(found.reports))
     of_edges = edge_findings(found.edges, found.reports, time.time())
     of_others = [*log_findings(main, found.reports, found.logs), *of_edges]
-    return [*of_nodes, *sorted(of_others, key=lambda finding: finding.check == "spare")]  # failures before mere risks
+    risks = [finding for finding in of_others if finding.check == "spare"]
+    before_risks = [finding for finding in of_others if finding.check != "spare"]
+    return [*of_nodes, *before_risks, *risks]  # failures before mere risks
