@@ -88,7 +88,8 @@ class AdministrationCalls(ABC):
         return await fate_of_seq(self._logs, self._log, seq, timeout=self._timeout)
 
     async def fates(self, filter: str, *, key: str | bytes | None = None, limit: int = FATES_LIMIT) -> Fates:
-        """`fate` for the newest ``limit`` messages (20 at most) that match ``filter``, and have ``key`` if it is given.
+        """Returns the `fate` of the newest ``limit`` messages (20 at most) that match ``filter``, and have ``key`` if
+        it is given.
 
         The search for a key has a time limit: see `Fates.complete`.
         """

@@ -44,7 +44,10 @@ def check_timeout(timeout: Duration) -> float:
 
 
 def warn_of_mqtt_wildcards(filters: str | Sequence[str]) -> None:
-    """For valid ``filters``. A reader with such a filter would wait for ever, while retention takes its messages."""
+    """Warns of each filter that has an MQTT wildcard, `#` or `+`, as a level. The ``filters`` must be valid.
+
+    A reader with such a filter would wait for ever, while retention takes its messages.
+    """
     for filter in [filters] if isinstance(filters, str) else filters:
         if {"#", "+"} & set(filter.replace("/", ".").split(".")):
             warn(f"{filter} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", once=True)

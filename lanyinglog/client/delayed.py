@@ -26,7 +26,7 @@ from lanyinglog.wire.groups import DELAY_S_MAX
 from lanyinglog.wire.requests import Delay
 
 PAST_S_MAX = 60
-"""A due time that is further in the past is a slip, and not a slow caller or a clock's skew."""
+"""A due time that is further in the past causes a warning. It is a mistake, and not a slow caller or a clock's skew."""
 
 
 class DelayedMessage(NamedTuple):
@@ -47,7 +47,9 @@ class When(NamedTuple):
 
     @classmethod
     def of(cls, delay: Duration | None, at: datetime | None) -> When:
-        """Raises `BadRequest` or `TypeError` unless exactly one is given, and it is valid."""
+        """Converts ``delay`` or ``at`` to a `When`. Raises `BadRequest` or `TypeError` unless exactly one is given, and
+        it is valid.
+        """
         delay = seconds(delay)
         if (delay is None) == (at is None):
             raise BadRequest("give either delay (seconds) or at (a datetime)")
@@ -95,7 +97,7 @@ async def schedule(
 
 
 def id_of(later: Later | DelayedMessage | str) -> str:
-    """Raises `BadRequest` unless ``later`` names a delayed message."""
+    """Returns the text id of ``later``. Raises `BadRequest` unless ``later`` names a delayed message."""
     if isinstance(later, Later):
         return later.text_id
     if isinstance(later, DelayedMessage):
@@ -106,7 +108,7 @@ def id_of(later: Later | DelayedMessage | str) -> str:
 async def pending(
     logs: Logs, log: str | None, filter: str | None, *, after: str | None, limit: int | None, timeout: float
 ) -> list[DelayedMessage]:
-    """Asks for as many pages of the listing as ``limit`` needs."""
+    """Lists the pending delayed messages, earliest first. It asks for as many pages as ``limit`` needs."""
     if limit is not None and (type(limit) is not int or limit < 1):
         raise BadRequest(f"limit must be a positive integer or None, not {limit!r:.99}")
 

@@ -71,7 +71,10 @@ def after_fork(function: Callable[[], None]) -> None:
 
 
 def notice_fork() -> None:
-    """Comes before any use of what `after_fork` resets. A fork in C, as in uWSGI, runs none of Python's hooks."""
+    """Runs the `after_fork` hooks if this process is a forked child that has not run them yet.
+
+    Call it before any use of what they reset. A fork in C, as in uWSGI, runs none of Python's hooks.
+    """
     if (pid := os.getpid()) != _pid:
         with _fork_locks.setdefault(pid, native_lock()):
             if pid != _pid:

@@ -80,7 +80,9 @@ def _key_hex(key: str | bytes | None) -> str | None:
 
 @contextmanager
 def _explaining_older_servers() -> Iterator[None]:
-    """Their own error lists every operation that they have."""
+    """Turns an older server's "has no operation" into `UnsupportedVersion`. Its own error lists every operation that it
+    has.
+    """
     try:
         yield
     except BadRequest as error:

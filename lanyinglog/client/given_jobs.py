@@ -42,7 +42,10 @@ class GivenSeq(NamedTuple):
 
 
 class GivenJobs:
-    """One worker's. Other threads read ``newest``, so it is only ever replaced. It is None once the worker has left."""
+    """The newest seq that one worker has been given.
+
+    Other threads read ``newest``, so it is only ever replaced. It is None once the worker has left.
+    """
 
     def __init__(self) -> None:
         self.newest: GivenSeq | None = None
@@ -62,7 +65,9 @@ HANDLED: ContextVar[GivenJobs | None] = ContextVar("handled_jobs", default=None)
 
 
 def callers_delivery() -> GivenSeq | None:
-    """What a read of the calling task or thread must include."""
+    """Returns the newest delivery of the worker whose jobs the calling task or thread handles, if any. Its reads must
+    include that.
+    """
     given = HANDLED.get()
     if given is None:
         return None

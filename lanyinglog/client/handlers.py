@@ -42,7 +42,7 @@ class CurrentWorker:
 
 @dataclass(frozen=True)
 class BlockingWorker:
-    """The same for an ordinary handler."""
+    """The worker that is running an ordinary handler: `CurrentWorker` with blocking wrappers."""
 
     client: blocking.Client
     transaction: Callable[[Job], blocking.Transaction]

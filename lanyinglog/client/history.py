@@ -38,7 +38,7 @@ class HistoryPage:
     more: bool
     """False if the log has no older matching message."""
     trimmed: bool
-    """Whether that is because retention has removed the start of the log."""
+    """Whether `more` is False because retention has removed the start of the log."""
 
 
 class _HistoryReader(PipelinedReads[HistoryRequest | CountRequest, HistoryPage | Sequence[int]]):
@@ -80,7 +80,10 @@ class _HistoryReader(PipelinedReads[HistoryRequest | CountRequest, HistoryPage |
 
 
 class HistoryReads:
-    """In each method, ``log`` is the one that the client is bound to, if any."""
+    """Reads pages of history and counts, with one reader for each log.
+
+    In each method, ``log`` is the one that the client is bound to, if any.
+    """
 
     def __init__(self, logs: Logs, tasks: TaskGroup) -> None:
         self._logs, self._tasks = logs, tasks

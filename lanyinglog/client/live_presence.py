@@ -46,7 +46,7 @@ class PresenceChange:
 
 
 class PresenceState:
-    """The newest list, across connections. No I/O."""
+    """The newest list of online users, and what the reader was last told. It lasts across connections. No I/O."""
 
     def __init__(self) -> None:
         self.users: frozenset[str] | None = frozenset()
@@ -59,7 +59,9 @@ class PresenceState:
         self._listed = frozenset()
 
     def apply(self, update: PresenceUpdate) -> None:
-        """Nobody leaves before the node's list is settled: it may lack users who are in their grace period."""
+        """Applies a node's ``update`` to the list. Nobody leaves before the node's list is settled: it may lack users
+        who are in their grace period.
+        """
         joined, left = update.changes
         self._listed = self._listed.union(joined).difference(left)
         if update.settled:

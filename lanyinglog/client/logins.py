@@ -16,7 +16,9 @@ Cost = Literal["low", "high"]
 
 
 class LoginInfo(NamedTuple):
-    """``in_topics`` is what ``{sub}`` stands for. ``imported`` names the algorithm of a hash from Mosquitto."""
+    """An MQTT login, as `Logins.list` returns it. ``in_topics`` is what ``{sub}`` stands for. ``imported`` names the
+    algorithm of a hash from Mosquitto.
+    """
 
     name: str
     key: str
@@ -33,7 +35,9 @@ class ImportedLogins(NamedTuple):
 
 
 class Logins:
-    """Logins have the rights of their key. All methods need the right ``admin``. See docs/mqtt.md."""
+    """Manages the user names and passwords of MQTT clients. Logins have the rights of their key. All methods need the
+    right ``admin``. See docs/mqtt.md.
+    """
 
     def __init__(self, ask: Callable[..., Awaitable[dict[str, Any]]]) -> None:
         self._ask = ask
@@ -70,7 +74,10 @@ class Logins:
 
 
 async def forget_login(logins: Logins, user: str) -> None:
-    """Forgetting a user needs neither the right ``admin`` nor nodes that know logins, so it must not fail for them."""
+    """Removes the MQTT login of ``user``, and only logs it if that is refused.
+
+    Forgetting a user needs neither the right ``admin`` nor nodes that know logins, so it must not fail for them.
+    """
     try:
         await logins.remove(user)
     except (BadRequest, UnsupportedVersion) as error:

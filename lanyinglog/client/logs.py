@@ -124,7 +124,9 @@ class Logs:
         return self.routes is not routes
 
     async def newest_routes(self, timeout: float) -> Routes:
-        """`refresh` for an application, whose concurrent calls share the connections that it takes."""
+        """Asks the nodes for the routes, and returns them, as `refresh` does. It is for an application, whose
+        concurrent calls share the connections that it takes.
+        """
         await self.main.require_reachable(Need.ANY_NODE, NotSent)
         with anyio.move_on_after(timeout):
             return await self._shared_refresh.call()
@@ -174,7 +176,10 @@ class Logs:
         self._unsent.clear()
 
     def _is_news(self, conn: NodeConnection, version: int) -> bool:
-        """A lower version comes from a node that lags, unless ``main`` was restored from a backup."""
+        """Whether the routes of ``version`` at the node of ``conn`` are newer than the known ones.
+
+        A lower version comes from a node that lags, unless ``main`` was restored from a backup.
+        """
         lineage = conn.welcome.lineage or self._lineage
         is_restored = (
             bool(self._lineage) and lineage != self._lineage and shared_with(self._lineage, lineage) is not None
@@ -182,7 +187,10 @@ class Logs:
         return is_restored or version > self.routes.version
 
     async def _ask(self, conn: NodeConnection) -> None:
-        """Raises `ConnectionLost`."""
+        """Asks the node of ``conn`` for the routes and the logs' addresses, and learns them.
+
+        Raises `ConnectionLost`.
+        """
         ask = partial(conn.ask, OperationRequest("logs", {}, MAIN))
         within_s = max(self.main.timing.silence_s, self.main.timing_for(conn.address).connect_s)
         try:
@@ -246,7 +254,9 @@ class LogServers(Servers):
         ]
 
     def _note_failed_dial(self, address: Address, error: ConnectionLost) -> None:
-        """Outside the nodes' network, such as on a host of Docker, no address that they advertise works. The log is
+        """Records a failed dial, and adds the forwarded addresses once all known ones have failed.
+
+        Outside the nodes' network, such as on a host of Docker, no address that they advertise works. The log is
         then sought at the addresses that the user gave, with its port offset.
         """
         super()._note_failed_dial(address, error)
@@ -266,7 +276,9 @@ class LogServers(Servers):
         return await self._while_it_exists(partial(super()._find_leader, head_start))
 
     async def _find_any(self, failed: FailedServers, favourite: Address | None) -> NodeConnection:
-        """Waits for a server that knows the log's era. A position without one would fit a later log of its name."""
+        """Connects to any server that knows the log's era, and waits until one does. A position without an era would
+        fit a later log of its name.
+        """
         while True:
             conn = await self._while_it_exists(partial(super()._find_any, failed, favourite))
             if conn.welcome.lineage:
@@ -289,7 +301,10 @@ class LogServers(Servers):
         return conn
 
     async def _watch_route(self) -> None:
-        """While no server answers, the log may have moved or been removed. All who wait share the question."""
+        """Keeps asking for the routes, and raises `UnknownLog` once the log is gone.
+
+        While no server answers, the log may have moved or been removed. All who wait share the question.
+        """
         pause_s = self.timing.refused_max_s
         while True:
             await anyio.sleep(pause_s / 2)

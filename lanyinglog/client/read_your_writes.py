@@ -33,7 +33,7 @@ class SeenSeqs:
             self.learn(lineage or (), seq)
 
     def learn(self, lineage: Lineage, seq: int) -> None:
-        """Like `note`, but only for `era_of`."""
+        """Records for `era_of` that the client has learnt of ``seq``. Unlike after `note`, no read waits for it."""
         if seq > self._learnt.get(lineage, 0):
             if lineage not in self._learnt:
                 self._confirmed.clear()

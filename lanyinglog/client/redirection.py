@@ -1,7 +1,7 @@
 """Keeps the clients of a test away from real clusters, and later tests from an ended one's cluster (docs/testing.md).
 
 A client asks `servers_for` when it opens. One that is open already can't move, because its producers and positions
-belong to its cluster, so it is *blocked*: its calls fail. Blocking clients open again instead (`reopening`).
+belong to its cluster, so it is *blocked*: its calls fail. Blocking clients open again (`threads.reopening`).
 
 A client is known here by its task group, which everything that it opens has too. So they are all blocked together.
 """
@@ -159,20 +159,26 @@ def check_unblocked(tasks: TaskGroup) -> None:
 
 
 async def require_unblocked(tasks: TaskGroup) -> None:
-    """`check_unblocked` for calls that are awaited. It suspends only if the client is blocked."""
+    """Raises `NotSent` if the client is blocked, as `check_unblocked` does, in a call that is awaited. It suspends only
+    if the client is blocked.
+    """
     if tasks in blocked:
         await anyio.lowlevel.checkpoint()  # or a caller that retries would block the event loop for ever
         check_unblocked(tasks)
 
 
 async def require_consumer_unblocked(tasks: TaskGroup) -> None:
-    """`require_unblocked` for the test's own calls. A consumer's loop from before the test must survive it."""
+    """Raises `NotSent` if the client is blocked, but only in the test's own calls. A consumer's loop from before the
+    test must survive it.
+    """
     if tasks in blocked and is_called_by_test():
         await require_unblocked(tasks)
 
 
 def for_calling_test(function: Callable[..., Awaitable[T]]) -> Callable[..., Awaitable[T]]:
-    """``function`` for a task of another thread, where it is a call of the same test as here, or of none."""
+    """Wraps ``function`` for a task of another thread, where it counts as a call of the same test as here, or of
+    none.
+    """
     test = _calling_test.get()
 
     async def called(*args: object) -> T:

@@ -47,7 +47,7 @@ def reply_address(request: HasHeaders, headers: Headers | None, allow: str) -> t
 
 @dataclass(slots=True)
 class AwaitedReply:
-    """One request. ``headers`` ask for its reply."""
+    """A request that waits for its reply. ``headers`` ask for that reply."""
 
     headers: Headers
     arrived: anyio.Event = field(default_factory=anyio.Event)
@@ -70,7 +70,7 @@ class ReplyTopic:
         self._failure: LanyingError | None = None
 
     async def open(self) -> None:
-        """Returns once no later reply can be missed. Raises `NotSent`."""
+        """Subscribes if necessary, and returns once no later reply can be missed. Raises `NotSent`."""
         if self._opened is None:
             self._opened = anyio.Event()
             self._tasks.start_soon(self._receive, self._subscribe(), self._opened)
@@ -125,7 +125,7 @@ class ReplyTopics:
         self._topics: dict[str, ReplyTopic] = {}
 
     def get(self, topic: str | None) -> ReplyTopic:
-        """That of ``topic``, or the client's own. Raises `BadTopic` or `BadRequest`."""
+        """Returns the `ReplyTopic` of ``topic``, or for None the client's own. Raises `BadTopic` or `BadRequest`."""
         name = self._own if topic is None else check_published(topic)
         if name not in self._topics:
             if len(self._topics) >= REPLY_TOPICS_MAX:

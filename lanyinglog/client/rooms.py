@@ -39,7 +39,9 @@ class RosterChange(NamedTuple):
 
 
 def member_in(row: Row) -> RoomMember | None:
-    """None for a row that is no membership. A program that writes the table itself can leave such rows."""
+    """Returns the membership in ``row``, or None if it has none. A program that writes the table itself can leave such
+    rows.
+    """
     if (key := MembershipKey.parse(row.key.encode())) is None:
         return None
     return RoomMember(key.room, key.user, rooms.role_in(row.value), row.deleted, row.seq)
@@ -103,12 +105,12 @@ class Rooms:
         return change
 
     async def add_many(self, memberships: Iterable[tuple[str, str, str]], *, timeout: Duration | None = None) -> None:
-        """Like `add`, for each ``(room, user, role)``. ``timeout`` applies to each 1,000."""
+        """Adds each ``(room, user, role)``, as `add` does. ``timeout`` applies to each 1,000."""
         for part in await _checked_parts(memberships, ("room", "user", "role")):
             await self._context.publish([change for one in part for change in rooms.addition(*one)], (), timeout)
 
     async def remove_many(self, memberships: Iterable[tuple[str, str]], *, timeout: Duration | None = None) -> None:
-        """Like `remove`, for each ``(room, user)``. ``timeout`` applies to each 1,000."""
+        """Removes each ``(room, user)``, as `remove` does. ``timeout`` applies to each 1,000."""
         for part in await _checked_parts(memberships, ("room", "user")):
             await self._context.publish([change for one in part for change in rooms.removal(*one)], (), timeout)
 
@@ -187,7 +189,7 @@ class RoomWatch(AsyncWithOnly):
 async def _checked_parts(
     memberships: Iterable[tuple[str, ...]], fields: tuple[str, ...]
 ) -> list[list[tuple[str, ...]]]:
-    """``memberships`` in lists that each fit into a batch."""
+    """Validates ``memberships``, and returns them in lists that each fit into a batch."""
     parts: list[list[tuple[str, ...]]] = []
     for number, one in enumerate(memberships):
         if not isinstance(one, tuple | list) or len(one) != len(fields):

@@ -27,7 +27,9 @@ class ServerClient(Client):
         return await self._logs.routed(call, timeout=timeout)
 
     async def newest_seq_in(self, log: str, *, timeout: float) -> int:
-        """`newest_seq` of ``log``. Unlike a client that is bound to the log, it starts no task for publishing there."""
+        """Returns the seq of the newest committed message in ``log``. Unlike a client that is bound to the log, it
+        starts no task for publishing there.
+        """
         return await self._newest_in(log, timeout)
 
     async def store_for(
@@ -39,7 +41,7 @@ class ServerClient(Client):
         identified_by: Sequence[BatchItem],
         timeout: float,
     ) -> Stored:
-        """`publish_once` on behalf of the user ``owner``."""
+        """Publishes a batch idempotently, as `publish_once` does, on behalf of the user ``owner``."""
         batch = batch_once(name, messages, identified_by=identified_by, owner=owner)
         return await self._store_standalone(batch, timeout)
 
@@ -53,7 +55,9 @@ class ServerClient(Client):
         identified_by: Sequence[BatchItem] | None,
         timeout: float,
     ) -> Later:
-        """`publish_batch_later` with a name, on behalf of the user ``owner``."""
+        """Schedules a batch idempotently, as `publish_batch_later` with a name does, on behalf of the user
+        ``owner``.
+        """
         runs, identity = repeatable_runs(messages, identified_by)
         return await self._schedule(runs, when, name=name, identity=identity, owner=owner, timeout=timeout)
 
@@ -64,7 +68,7 @@ class ServerClient(Client):
         await self._tables.announce(change, name, timeout)
 
     def work_as(self, member: str | None, group: str, *, credit: int) -> Jobs:
-        """`work`, under the worker's id ``member`` if there is one."""
+        """Joins ``group`` as `work` does, under the worker's id ``member`` if there is one."""
         jobs = self.work(group, credit=credit)
         jobs._connection.member = member or jobs._connection.member
         return jobs

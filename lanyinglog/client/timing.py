@@ -35,9 +35,8 @@ class Timing:
     backoff_max_s: float = 0.2
     """The longest delay between retries to one server. Delays double, and jitter shortens each by up to 50 %."""
     refused_max_s: float = 1.0
-    """The same for an unreachable server, and for a subscription that no node serves. Without a leader all subscribers
-    keep reconnecting, and the nodes need time for the election.
-    """
+    """The longest delay between retries to an unreachable server, and for a subscription that no node serves. Without a
+    leader all subscribers keep reconnecting, and the nodes need time for the election."""
     idle_s: float = 30.0
     """The longest time between two pings on the connection of an idle subscription. A client's subscriptions at one
     node take turns, so the node itself is still checked within `silence_s`.

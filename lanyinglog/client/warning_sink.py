@@ -12,7 +12,9 @@ _collected: ContextVar[list[str] | None] = ContextVar("collected", default=None)
 
 
 def warn(text: str, *, once: bool = False) -> None:
-    """``once`` is for calls that a program makes all day: the log gets that text only the first time."""
+    """Logs a warning, or adds it to the enclosing `collected_warnings`. ``once`` is for calls that a program makes all
+    day: the log gets that text only the first time.
+    """
     if (collected := _collected.get()) is None:
         (_log_once if once else _log)(text)
     elif text not in collected:

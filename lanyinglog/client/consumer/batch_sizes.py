@@ -19,9 +19,11 @@ from lanyinglog.client.consumer.job import BatchOutcome, Job
 from lanyinglog.client.consumer.ownership import Transit
 
 SPLIT_AFTER = 5
-"""With the default backoff, a rate limit or an outage of up to 15 s then splits no batch."""
+"""The default number of failures from which a job's batches shrink. With the default backoff, a rate limit or an outage
+of up to 15 s then splits no batch."""
 REMEMBERED_JOBS_MAX = 16_384
-"""More than the 10,000 retries at which a group stops reading. Beyond this, the oldest failure loses its exemption."""
+"""How many jobs' last failures are remembered: more than the 10,000 retries at which a group stops reading. Beyond
+this, the oldest failure loses its exemption."""
 _DELAYED = BatchOutcome(exempts_failures=True)
 
 
@@ -34,7 +36,9 @@ class BatchSizes:
         self._grown_size = 0  # rule 3
 
     def begin_batch(self) -> None:
-        """Ends the growth if a batch has failed whole. That is decided only now, because a success may come last."""
+        """Starts a new batch, and resets the grown size (rule 3) if an earlier batch has failed whole. That is decided
+        only now, because a success may come last.
+        """
         if not all(batch.exempts_failures for batch in self._failed_batches):
             self._grown_size = 0
         self._failed_batches.clear()

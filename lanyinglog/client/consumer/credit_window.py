@@ -19,14 +19,16 @@ from lanyinglog.wire.requests import Credit
 WINDOW_BYTES_MIN = 32 << 10
 WINDOW_BYTES_MAX = 4 << 20
 WINDOW_MESSAGES = 16 * MESSAGES_MAX
-"""The window in messages is fixed, because the node derives a subscriber's lag from it."""
+"""A subscription's credit in messages. It is fixed, because the node derives a subscriber's lag from it."""
 BUFFER_BYTES_MIN = 512 << 10
-"""Two full lists. A subscriber that pays for each list, as with a commit, would get slower with a smaller window."""
+"""The least that rule 1 allows, which is two full lists. A subscriber that pays for each list, as with a commit, would
+get slower with a smaller window."""
 BUFFER_S = 0.25
 BUFFER_ROUND_TRIPS = 8
 QUEUE_S = 0.02
 QUEUE_ROUND_TRIPS = 2
-"""Credit goes back when half of the window is spent, and the other half must last for a round trip."""
+"""The round trips of data that rule 2 allows. Credit goes back when half of the window is spent, and the other half
+must last for a round trip."""
 GROWTH = 3
 """A consumed byte adds at most this many to the window, which so outgrows TCP's slow start."""
 CREDIT_S = 5.0
@@ -72,6 +74,9 @@ class CreditWindow:
         return credit
 
     def _resize(self, periods: float) -> None:
-        """The window is a moving average of the bytes spent in a period. A longer sample has more weight in it."""
+        """Moves the window towards the bytes spent per period, given a sample that lasted ``periods``.
+
+        The window is a moving average, in which a longer sample has more weight.
+        """
         average = (self._window_bytes + GROWTH * self._spent_bytes) / (1 + GROWTH * periods)
         self._window_bytes = min(max(int(average), WINDOW_BYTES_MIN), WINDOW_BYTES_MAX)

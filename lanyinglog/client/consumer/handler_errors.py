@@ -21,7 +21,8 @@ import anyio
 
 OUTER_FRAMES = 2
 INNER_FRAMES = 3
-"""The frames of a trace. The outer ones are the application's, and the inner ones may all be a library's."""
+"""How many outer and inner frames a trace keeps. The outer ones are the application's, and the inner ones may all be a
+library's."""
 FRAME_BYTES_MAX = 200
 
 

@@ -20,7 +20,7 @@ from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX, AckKind
 
 _log = logging.getLogger("lanyinglog")
 ACK = AckKind.ACK
-"""For the path of each job. Looking up a member of an enum costs as much as a call."""
+"""`AckKind.ACK` as a global, for the path of each job. Looking up a member of an enum costs as much as a call."""
 REPORTED_FAILURE = 10
 """Where retries are unlimited, this failure of a message is logged as an error."""
 
@@ -31,7 +31,7 @@ class Owner(Protocol):
         """The log of its group."""
 
     def _enter_handler(self) -> None:
-        """See `GivenJobs.enter`."""
+        """Notes that the current task or thread handles this worker's jobs. See `GivenJobs.enter`."""
 
     def end(self, job: Job, kind: AckKind, reason: str = "", delay_ms: int | None = None) -> None:
         """Records the outcome of ``job``."""
@@ -279,7 +279,9 @@ def fail_with(jobs: Sequence[Job], error: BaseException) -> None:
 
 
 def count_failure(jobs: Sequence[Job], error: BaseException) -> None:
-    """`fail_with` without the warning, for an exception that the program gets."""
+    """Counts ``error`` as a failed attempt of each of ``jobs``. Unlike `fail_with` it logs no warning, because the
+    program gets the exception.
+    """
     unreported = [job for job in jobs if not job._has_raised]
     reason = clipped(describe(error))
     trace = trace_of(error)

@@ -131,7 +131,9 @@ class LogSubscription:
 
     # ------------------------------------------------------------------------------------------------- messages
     async def next_batch(self) -> list[Message]:
-        """See `Subscription.next_batch`. One task at a time may call it."""
+        """Returns the next list of messages, or an empty list after ``until``. See `Subscription.next_batch`. One task
+        at a time may call it.
+        """
         try:
             while not self._closed:
                 try:
@@ -189,7 +191,9 @@ class LogSubscription:
         return self._pool
 
     def _must_subscribe_again(self, conn: NodeConnection) -> bool:
-        """To learn new routes, or to ask for small pushes: the one that is trickling in could take minutes."""
+        """Whether the subscription must be opened again, to learn new routes or to ask for small pushes. A large push
+        that is trickling in could take minutes.
+        """
         is_rerouted = conn.routes_changed and self._check_routes is not None
         return is_rerouted or (self._push_bytes is None and conn.is_trickling)
 
@@ -278,7 +282,7 @@ class LogSubscription:
         self._window = CreditWindow(now=anyio.current_time(), busy_s=slot.shared.busy_s)
 
     def _return_credit(self, slot: SubscriptionSlot) -> None:
-        """Returns credit for consumed messages. Called when the buffer is empty."""
+        """Grants the node credit for the consumed messages, if that is due. Called when the buffer is empty."""
         if not self._window.is_due(slot.conn.heard_at):  # reading the clock for each push would cost more
             return
         shared = slot.shared

@@ -22,7 +22,7 @@ class Outcomes:
         self.others: list[AckRange] = []
         """Other outcomes not yet sent."""
         self.failed: list[Job] = []
-        """Their jobs."""
+        """The jobs of `others`."""
         self.sent: list[Settle] = []
         """The round in flight."""
         self._acked_sent: dict[int, Job] = {}
@@ -51,7 +51,10 @@ class Outcomes:
         return _acks(ACK, self.acked) + self.others
 
     def send(self, unsent: list[AckRange], extended: Iterable[int]) -> list[Settle]:
-        """Begins a round with the result of `unsent`. It has one frame for each reason and trace."""
+        """Begins a round with the result of `unsent`, and returns its `Settle` frames.
+
+        It has one frame for each reason and trace.
+        """
         by_reason: dict[tuple[str, str], list[AckRange]] = {("", ""): []}
         for ack in unsent + _acks(AckKind.EXTEND, extended):
             by_reason.setdefault((ack.reason, ack.trace), []).append(ack)
@@ -103,7 +106,7 @@ class Outcomes:
 
     @property
     def all_committed(self) -> bool:
-        """Whether all that need a commit are confirmed."""
+        """Whether all outcomes that need a commit are confirmed."""
         kinds = {ack.kind for settle in self.sent for ack in settle.acks}
         return not (self.acked or self.others) and kinds <= {AckKind.RELEASE, AckKind.EXTEND}
 

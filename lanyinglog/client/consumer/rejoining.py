@@ -43,4 +43,4 @@ SENT_OUTCOMES: Mapping[AckKind, JobClaim] = {
 }
 """The claim for each outcome that was sent and is not confirmed. An outcome with a claim is sent again."""
 SENT_TO_OLDER_LEADER: Mapping[AckKind, JobClaim] = {**SENT_OUTCOMES, AckKind.RELEASE: JobClaim.FULL}
-"""The same after a leader without `Working.wants`."""
+"""`SENT_OUTCOMES` for what was sent to a leader without `Working.wants`: releases are claimed too."""

@@ -43,7 +43,9 @@ class Selection:
             raise BadRequest(f"{start!r:.99} has no position in the log {log}, such as {log}:16@3f2a91c0")
 
     def logs(self, routes: Routes) -> tuple[str, ...]:
-        """Raises `WrongLog` if the one log that it is bound to can have nothing for its filters."""
+        """Returns the logs that the subscription reads. Raises `WrongLog` if the one log that it is bound to can have
+        nothing for its filters.
+        """
         if self.log is not None and self.log in routes.names:
             routes.check_reader(self.log, self._filters)
         return routes.logs_of(self._filters) if self.log is None else (self.log,)
@@ -53,7 +55,9 @@ class Selection:
         return [log for log in self._positions if log not in routes.names and self.log is None]
 
     def first_cursors(self, logs: Sequence[str]) -> list[Cursor]:
-        """The cursors with which it opens. Raises `BadRequest` if one seq would have to count in several ``logs``."""
+        """Returns the cursors with which the subscription opens, one for each of ``logs``. Raises `BadRequest` if one
+        seq would have to count in several.
+        """
         is_seq = self._start.origin is Origin.SEQ and not self._has_positions
         if len(logs) > 1 and (is_seq or self.until is not None):
             name, others = ("start", f"a position such as {_example(logs)}") if is_seq else ("until", "'last'")

@@ -126,7 +126,9 @@ class Subscription(AsyncWithOnly):
             self._offer(source, self._removal_of(source), source.position)
 
     async def _wait_begun(self, sources: list[_LogSource]) -> None:
-        """Waits for all logs. One that is down holds up the others only if the start depends on when it is asked."""
+        """Waits until all ``sources`` have begun. A log that is down holds up the others only if the start depends on
+        when it is asked.
+        """
         with anyio.CancelScope() as patience:
             while not all(source.has_begun for source in sources):
                 for source in sources:
@@ -187,11 +189,15 @@ class Subscription(AsyncWithOnly):
         return self._place(self.next_seqs)
 
     def place_of(self, seq: int, log: str | None = None) -> str:
-        """Like `place`, for any ``seq`` that has been read. If the subscription spans logs, name the seq's ``log``."""
+        """Returns a position like `place` for any ``seq`` that has been read. If the subscription spans logs, name the
+        seq's ``log``.
+        """
         return self._place(self._with_seq(self.next_seqs, seq, log))
 
     def _next_seqs(self, unread: Iterable[Message]) -> dict[str, int]:
-        """``unread`` are messages that were returned, but not to the user, oldest first."""
+        """Returns the seq to resume from in each log. ``unread`` are messages that were returned, but not to the user,
+        oldest first.
+        """
         if not self._has_opened:
             raise BadRequest(f"next_seq is only available inside the block: write `{self.USAGE}`")
         seqs = self._source_seqs()
@@ -315,7 +321,7 @@ class Subscription(AsyncWithOnly):
         return result
 
     def _take_error(self, source: _LogSource, error: LanyingError) -> LanyingError:
-        """Moves the position past ``error``, of which the subscriber now learns."""
+        """Moves the position past ``error``, of which the subscriber now learns, and returns the error to raise."""
         source.result = []
         if isinstance(error, UnknownLog):
             del self._sources[source.log]

@@ -103,7 +103,9 @@ class TransactionQueue:
         return waiting
 
     def frame(self, taken: Sequence[PendingTransaction], *, work: int, request: int) -> Transact:
-        """Notes that ``taken`` are sent as ``request``. ``work`` is the request by which the worker has joined."""
+        """Returns the `Transact` frame for ``taken``, and notes that they are sent as ``request``. ``work`` is the
+        request by which the worker has joined.
+        """
         self._sent[request] = taken
         self._open.update(dict.fromkeys(taken, request))
         if len(taken) == 1:
@@ -129,7 +131,10 @@ class TransactionQueue:
             at += count
 
     def failed(self, request: int, error: LanyingError) -> bool:
-        """Returns whether to go on sending at once. After a transient error, the retry waits for another occasion."""
+        """Handles ``error`` as the reply to ``request``: ends its transactions, or queues them again.
+
+        Returns whether to go on sending at once. After a transient error, the retry waits for another occasion.
+        """
         sent = self._sent.pop(request, ())
         if not sent:
             return False

@@ -21,7 +21,10 @@ LeaderFrame = Deliver | Settled | Reclaim
 
 
 class WorkerProtocol:
-    """``free_slots`` is the number of tasks that wait for a job, and ``now`` is monotonic seconds."""
+    """Applies the leader's frames to a worker's jobs, and chooses the frames that the worker sends.
+
+    ``free_slots`` is the number of tasks that wait for a job, and ``now`` is monotonic seconds.
+    """
 
     def __init__(self, inflight: InflightJobs, demand: Demand) -> None:
         self._inflight = inflight

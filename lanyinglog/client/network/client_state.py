@@ -26,7 +26,8 @@ FAILING_SEARCH_S = 2.0
 A search that follows an abandoned one continues its time, because calls may have shorter timeouts than this.
 """
 FAIL_FAST_S_MIN = 3.0
-"""An election takes up to 2 s (P9), and a distant client needs another second to connect."""
+"""The lowest allowed ``fail_fast_after``. An election takes up to 2 s (P9), and a distant client needs another second
+to connect."""
 keeps_timeouts: ContextVar[bool] = ContextVar("keeps_timeouts", default=False)
 
 
@@ -114,7 +115,7 @@ class StateTracker:
             self._settle_later()
 
     def note_loss(self, cause: NodeFailure) -> None:
-        """A connection has ended or is silent. That is an outage only if somebody searches for another."""
+        """Records that a connection has ended or is silent. That is an outage only if somebody searches for another."""
         self._loss = cause
         for search in self._searches:
             search.is_for_outage = True
@@ -191,7 +192,10 @@ class StateTracker:
             self._alarm.ring()
 
     async def run(self) -> NoReturn:
-        """The callback runs in this task, so that it never finds the client in the middle of a step."""
+        """Reports each change of state to ``on_state``, and settles the state once the client has stopped trying.
+
+        The callback runs in this task, so that it never finds the client in the middle of a step.
+        """
         self._alarm = Alarm()
         while True:
             if anyio.current_time() >= self._settles_at:

@@ -32,7 +32,8 @@ class ClusterPin:
         self._lineage: Lineage = ()
         self._holders: set[tuple[Address, str]] = set()  # up to `SERVERS_MAX` nodes that have answered with it
         self.own_lineage: Callable[[], Lineage] = tuple
-        """That of the node in which this client runs. Other clients may follow a cluster that was set up anew."""
+        """Returns the lineage of the node in which this client runs, if any. Other clients may follow a cluster that
+        was set up anew."""
 
     def accepts(self, welcome: Welcome, address: Address | None = None) -> bool:
         """Whether the server that sent ``welcome`` belongs to the pinned cluster.

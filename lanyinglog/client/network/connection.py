@@ -92,7 +92,7 @@ class NodeConnection:
         self.routes_changed = False
         """Whether the node has announced other routes than those of its welcome."""
         self.on_routes: Callable[[int], None] = lambda _: None
-        """Gets the version of such routes."""
+        """Called with the version of each such announcement of routes."""
         self._now = clock()
         self.heard_at = self._now()
         """When the node last showed that it is alive, on the event loop's clock."""
@@ -265,7 +265,7 @@ class NodeConnection:
         await self._send_parts(self._protocol.send_in_parts(message, request))
 
     async def send_together(self, messages: Sequence[tuple[WireMessage, int]]) -> None:
-        """Like `send` for each message and request id, in one write."""
+        """Sends several messages, each with its request id, in one write. See `send`."""
         await self.send_encoded([self.encode(message, request) for message, request in messages])
 
     def encode(self, message: WireMessage, request: int) -> bytes:
@@ -279,13 +279,15 @@ class NodeConnection:
         await self._send_parts([b"".join(frames)])
 
     async def request_status(self, log: str, on_status: Callable[[Mapping[str, object]], None]) -> None:
-        """Like `ask_status`, but nobody waits: `receive` gives the status to ``on_status``, and not to its caller."""
+        """Asks the node for its status without waiting: `receive` gives the reply to ``on_status``, and not to its
+        caller. See `ask_status`.
+        """
         request = self.new_request()
         self._status_request = request, on_status
         await self.send(Status(log), request)
 
     async def send_padded_ping(self, request: int, size: int) -> None:
-        """Like `send`. The padding is random, so that no link compresses it."""
+        """Sends a ping with ``size`` bytes of padding. The padding is random, so that no link compresses it."""
         await self._wait_writable()
         await self._send_parts([encode_padded_ping(request, os.urandom(size))])
 
@@ -392,7 +394,9 @@ class NodeConnection:
         return others
 
     def _measure(self, size: int, waited_s: float, *, is_whole: bool) -> None:
-        """Records a read. Only one that continues a frame shows the rate of the link: the node had sent those bytes."""
+        """Records a read of ``size`` bytes, to measure the link. Only one that continues a frame shows the rate of the
+        link: the node had sent those bytes.
+        """
         if is_whole:
             self._meter = None
         elif self._meter is None:
@@ -417,7 +421,11 @@ class NodeConnection:
         return self._meter is not None and self._meter.is_slow
 
     async def within(self, problem: str, seconds: float, step: Callable[[], Awaitable[T]]) -> T:
-        """`in_time` for an exchange on this connection. ``seconds`` are the node's, and the link's time is added."""
+        """Awaits ``step``, an exchange on this connection, and raises `ConnectionLost` with ``problem`` if it takes too
+        long.
+
+        Unlike in `in_time`, ``seconds`` are only the node's, and the link's time is added.
+        """
         link_s = 2 * (self.greeting_s + self.link.queue_s)
         with anyio.move_on_after(seconds + link_s) as limit:
             self._limits.add(limit)

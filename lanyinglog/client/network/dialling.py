@@ -41,7 +41,17 @@ welcome_observers: list[Callable[[Address, Welcome], None]] = []
 
 
 class NodeDialler:
-    """``on_silence`` is called once, with the reason, if no server has answered after `SILENCE_S`."""
+    """Opens connections to the servers of one log, checks their cluster, and records how each attempt has ended.
+
+    ``on_silence`` is called once, with the reason, if no server has answered after `SILENCE_S`.
+
+    Invariants
+
+    1. `open` returns only a connection that `pin` has accepted, and that `on_welcome`, if set, has seen.
+    2. At most `CONNECTING_MAX` attempts run at one address, not counting those that have been reported as overdue.
+    3. Once `unanswered` is None, it stays None.
+    4. A call of `open` that begins after `is_closed` is set dials nothing.
+    """
 
     def __init__(
         self,
@@ -54,13 +64,21 @@ class NodeDialler:
         zone: str | None = None,
     ) -> None:
         self.log = log
+        """The name of the log whose servers it dials."""
         self.timing = timing
+        """The client's timeouts. `timing_for` extends them for one server."""
         self.tls = tls
+        """The context of all its connections, or None for plain TCP."""
         self.nodes = NodeTable(addresses, zone)
+        """The known servers, with their failures and their leader."""
         self.link = Link(anyio.current_time)
+        """What is known of the client's link. All logs of a client share it, and also `tracker` and `watchers`."""
         self.tracker = StateTracker()
+        """Derives the state that the client shows to its application."""
         self.watchers = Watchers()
+        """The watchers of the client's open connections."""
         self.pin = ClusterPin()
+        """The cluster and the history that every server must belong to."""
         self.is_closed = False
         """Whether its client is closed. Calls of other tasks may still be running, and must not connect again."""
         self.on_welcome: Callable[[NodeConnection], Awaitable[None]] | None = None
@@ -70,8 +88,11 @@ class NodeDialler:
         self.unanswered: str | None = ""
         """Why no server has answered yet: empty before the first attempt, None after the first answer."""
         self._on_silence = on_silence or _warn
+        """Tells the user why no server has answered."""
         self._first_tried_at: float | None = None
+        """When the first attempt began: None before it, and infinite once `_on_silence` has been called."""
         self._connect_slots: WeakValueDictionary[Address, _ConnectSlots] = WeakValueDictionary()
+        """The limit on concurrent attempts, for each address that is being dialled."""
 
     def record(self, address: Address, error: ConnectionLost | LanyingError) -> NodeFailure:
         """Keeps ``error`` as the last failure of the node at ``address``."""
@@ -101,7 +122,9 @@ class NodeDialler:
         return status
 
     async def learn_members_later(self, conn: NodeConnection) -> None:
-        """`learn_members` without its round trip: the status arrives while the connection is in use."""
+        """Asks for the node's status, and learns the members from it when it arrives, while the connection is in use.
+        That saves the round trip of `learn_members`.
+        """
         await conn.request_status(self.log, partial(self.nodes.learn_members, conn.address))
 
     def timing_for(self, address: Address) -> Timing:
@@ -113,7 +136,7 @@ class NodeDialler:
         return replace(self.timing, connect_s=connect_s, lookup_s=lookup_s)
 
     async def try_open(self, address: Address) -> NodeConnection | None:
-        """`open`, with None in place of `ConnectionLost`."""
+        """Connects to ``address`` as `open` does, but returns None in place of `ConnectionLost`."""
         with suppress(ConnectionLost):
             return await self.open(address)
         return None
@@ -121,7 +144,8 @@ class NodeDialler:
     async def open_patiently(
         self, address: Address, on_overdue: Callable[[], None] = lambda: None
     ) -> NodeConnection | None:
-        """`try_open` for a search. An overdue handshake is kept until another to the same address has succeeded.
+        """Connects to ``address`` for a search, or returns None. If the handshake is overdue it dials again, and keeps
+        the first attempt until another has succeeded.
 
         A node that a crowd has slowed down is about to finish it. But a balancer may have chosen a frozen node, and
         the client's network may have changed.
@@ -151,7 +175,9 @@ class NodeDialler:
         return await first_opened(opened, partial(race, open_first, open_again))
 
     def _pause_before_redial_s(self, address: Address, *, is_accepted: bool) -> float:
-        """If an overdue handshake waits at a busy node or behind an upload, another would only wait behind it."""
+        """Returns how long to wait before dialling ``address`` again, beside an overdue handshake. If an overdue
+        handshake waits at a busy node or behind an upload, another would only wait behind it.
+        """
         if is_accepted and self.nodes.is_of_one_member(address):
             return TIMEOUT_FACTOR_MAX * self.timing.connect_s
         if is_accepted or not self.watchers.may_fill_link:

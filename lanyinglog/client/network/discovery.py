@@ -36,7 +36,16 @@ PROBE_AFTER_S = 2.0
 
 
 class Servers(NodeDialler):
-    """The servers of one log. Subscriptions prefer those in ``zone``."""
+    """Finds the leader or any node of one log, and keeps the connections that calls and subscriptions share.
+
+    Subscriptions prefer the servers in ``zone``.
+
+    Invariants, beside those of `NodeDialler`
+
+    1. A spare connection goes to one caller with the need that it meets, or is closed after `SPARE_S` at the latest.
+    2. Each need in `_lacking_since` is in `_probed`, and no need has more than one `_probe`.
+    3. Without running `tasks`, it accepts no spare and starts no probe.
+    """
 
     def __init__(
         self,
@@ -50,19 +59,28 @@ class Servers(NodeDialler):
     ) -> None:
         super().__init__(addresses, log=log, timing=timing, tls=tls, on_silence=on_silence, zone=zone)
         self.tasks: TaskGroup | None = None
-        """Those of its client. Without them, no connection outlasts its call."""
+        """The task group of its client. Without it, no connection outlasts its call."""
         self.seen = SeenSeqs()
+        """The newest seqs that the client has seen in this log, which its reads must include (P11)."""
         self._reading_at: Address | None = None
+        """The server that `open_for_reading` has last reached, and prefers the next time."""
         self._spares: dict[NodeConnection, Need] = {}
-        self._lacking_since: dict[Need, float] = {}  # kept only with ``fail_fast_after``
+        """The spare connections that nobody has taken yet, each with the need that it meets."""
+        self._lacking_since: dict[Need, float] = {}
+        """Since when no node has met each need. It is kept only with ``fail_fast_after``."""
         self._probed: set[Need] = set()
+        """The needs for which a `_probe` runs."""
         servers = weakref.proxy(self)  # a node makes one for each survey, and may never free a cycle
         self.failed_calls = FailedServers()
         """The servers that `calls_to_any` avoids."""
         self.calls_to_leader = CallPool(servers, Need.LEADER, lambda: servers.open_leader())
+        """The shared connections for calls that only the leader can answer."""
         self.calls_to_any = CallPool(servers, Need.ANY_NODE, lambda: servers.open_any(servers.failed_calls))
+        """The shared connections for calls that any node can answer."""
         self._calls_by_node: weakref.WeakValueDictionary[Address, CallPool] = weakref.WeakValueDictionary()
+        """The pools of `calls_to`, each for as long as it is in use."""
         self.subscriptions = SubscriptionPool(lambda: servers.lineage)
+        """The connections that subscriptions share."""
         self.replays = SubscriptionPool(lambda: servers.lineage)
         """Connections for the replays that would block those of `subscriptions`."""
 
@@ -86,7 +104,9 @@ class Servers(NodeDialler):
         return await self._search(Need.LEADER, partial(self._find_leader, self._leaders_head_start()))
 
     def _leaders_head_start(self) -> HeadStart:
-        """A leader that has just answered gets the time of its handshake, or each further connection would dial all."""
+        """Returns the head start of the last known leader in a search, if one is known. A leader that has just answered
+        gets the time of its handshake, or each further connection would dial all.
+        """
         leader = self.nodes.leader
         if leader is None:
             return HeadStart()
@@ -104,7 +124,7 @@ class Servers(NodeDialler):
         return await self._search(Need.ANY_NODE, partial(self._find_any, failed, favourite))
 
     async def open_for_reading(self, failed: FailedServers) -> NodeConnection:
-        """`open_any`, preferring one node for subscriptions and reads.
+        """Connects to any server, as `open_any` does, but prefers the one that subscriptions and reads have last used.
 
         A read includes the messages that the client has been given (P11), and another node may have to wait for those.
         """
@@ -137,7 +157,9 @@ class Servers(NodeDialler):
 
     # ----------------------------------------------------------------------------------------- spare connections
     async def open_spare(self, need: Need, suspect: NodeConnection | None) -> NodeConnection:
-        """Connects to another server than that of ``suspect``, or to that one."""
+        """Opens a spare connection that meets ``need``, beside the late connection ``suspect``. It may lead to another
+        server, or to the same.
+        """
         if need is Need.LEADER:
             return await self._search(need, partial(self._find_leader, self._spares_head_start(suspect)))
         failed = FailedServers()
@@ -185,7 +207,7 @@ class Servers(NodeDialler):
 
     # -------------------------------------------------------------------------------------------------- outcomes
     def note_loss(self, address: Address, need: Need | None, error: ConnectionLost | LanyingError) -> None:
-        """A connection that met ``need`` has ended or is silent, or its node has refused to serve."""
+        """Records that a connection that met ``need`` has ended or is silent, or that its node has refused to serve."""
         failure = self.record(address, error)
         if need is not None:
             self.tracker.note_loss(failure)
@@ -207,7 +229,7 @@ class Servers(NodeDialler):
 
     # ---------------------------------------------------------------------------------------------- failing fast
     def check_reachable(self, need: Need, kind: type[Unavailable] = Unavailable) -> None:
-        """Comes first in a call. Raises ``kind`` if no node has met ``need`` for ``fail_fast_after``.
+        """Raises ``kind`` if no node has met ``need`` for ``fail_fast_after``. It comes first in a call.
 
         An open connection still meets it, although the client may be unable to open another.
         """
@@ -221,7 +243,10 @@ class Servers(NodeDialler):
             raise error
 
     async def require_reachable(self, need: Need, kind: type[Unavailable] = Unavailable) -> None:
-        """`check_reachable` for a task. It suspends only before it raises, so that a loop of retries blocks nothing."""
+        """Raises ``kind`` if no node has met ``need`` for ``fail_fast_after``, as `check_reachable` does, in a task.
+
+        It suspends only before it raises, so that a loop of retries blocks nothing.
+        """
         try:
             self.check_reachable(need, kind)
         except Unavailable:
@@ -237,7 +262,9 @@ class Servers(NodeDialler):
             self.tasks.start_soon(self._probe, need)
 
     async def _probe(self, need: Need) -> None:
-        """Calls that fail at once search for nothing, so this finds out when the outage is over."""
+        """Searches for a node that meets ``need`` until an outage is over. Calls that fail at once search for nothing,
+        so they would never find that out.
+        """
         while need in self._lacking_since:
             since = self._lacking_since[need]
             await anyio.sleep_until(since + PROBE_AFTER_S)

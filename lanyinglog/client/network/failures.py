@@ -77,5 +77,5 @@ def failure_of(address: Address, error: ConnectionLost | LanyingError) -> NodeFa
 
 
 def refusal_by(address: Address, error: LanyingError) -> ConnectionLost:
-    """For a node's ``error`` that another node may not have."""
+    """Wraps a node's ``error`` in a `ConnectionLost`, for an error that another node may not have."""
     return ConnectionLost(f"{address}: {error.message}", kind_of(error))

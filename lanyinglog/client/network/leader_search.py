@@ -41,14 +41,16 @@ def _redirect(servers: NodeDialler, follower: Address, leader: object) -> Connec
 
 
 class HeadStart(NamedTuple):
-    """The ``favourites`` are tried alone for ``seconds``, or until one of them has failed."""
+    """The servers that a search tries first. The ``favourites`` are tried alone for ``seconds``, or until one of them
+    has failed.
+    """
 
     favourites: tuple[Address, ...] = ()
     seconds: float = 0.0
 
 
 class LeaderSearch:
-    """One search, which ends with the first success."""
+    """One search for the leader, which polls all servers and ends with the first success."""
 
     def __init__(self, servers: NodeDialler, head_start: HeadStart) -> None:
         self._servers = servers
@@ -61,7 +63,8 @@ class LeaderSearch:
         self._tasks: TaskGroup
 
     async def run(self) -> NodeConnection | None:
-        """None if all its addresses have been replaced meanwhile, as those of a log that is created again are.
+        """Returns a connection to the leader, or None if all its addresses have been replaced meanwhile, as those of a
+        log that is created again are.
 
         Raises `UnsupportedVersion` or `UnknownLog` if no node could ever serve this client.
         """
@@ -103,7 +106,7 @@ class LeaderSearch:
             self._tasks.cancel_scope.cancel()
 
     def _go_on(self) -> None:
-        """Follows each answer that is not the leader's."""
+        """Ends the head start, and polls any newly learnt servers. It follows each answer that is not the leader's."""
         self._favourite_has_failed.set()
         self._poll_new_servers()
 
@@ -142,7 +145,9 @@ class LeaderSearch:
         return leads
 
     async def _wait_elected(self, conn: NodeConnection, backoff: Backoff, within_s: float) -> bool:
-        """Returns False instead if a new connection is the only hope, or if the server has been evicted."""
+        """Polls the node of ``conn`` until it leads, and returns True. Returns False instead if a new connection is the
+        only hope, or if the server has been evicted.
+        """
         fastest_s = conn.greeting_s
         load_s = 0.0  # how long the last request has waited at the node, which polls must not keep busy
         while conn.address in self._nodes.addresses and not self._nodes.may_be_balancer(conn.address):

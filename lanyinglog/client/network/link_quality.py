@@ -25,7 +25,7 @@ QUEUE_BYTES = 4 * FRAME_BYTES
 QUEUE_S_MAX = 8.0
 MEMORY_S = 60.0
 BREAKS_MAX = 2
-"""How many connections, each opened after the last one failed, are a sign."""
+"""After this many connections have broken inside a frame, each opened after the last one failed, frames are small."""
 PROVEN_BYTES = 2 << 20
 """A connection that carries this much has room for any frame."""
 
@@ -94,7 +94,7 @@ class Link:
         self._queue_s = min(QUEUE_BYTES / bytes_s, QUEUE_S_MAX)
 
     def note_break(self, opened_at: float) -> None:
-        """A connection was lost while a frame was on its way."""
+        """Records that a connection was lost while a frame was on its way. `BREAKS_MAX` of those make frames small."""
         if opened_at < self._broke_at:
             return  # one failure may end many connections
         now = self._now()
@@ -106,7 +106,9 @@ class Link:
             self._small_until = now + MEMORY_S
 
     def note_carried(self, size: int, seconds: float) -> None:
-        """One connection has carried ``size`` bytes, at least `PROVEN_BYTES`, in ``seconds``."""
+        """Records that one connection has carried ``size`` bytes, at least `PROVEN_BYTES`, in ``seconds``. That clears
+        the breaks, and ends small frames if it was fast.
+        """
         self._breaks = 0
         if size >= 2 * SLOW_BYTES_S * seconds:
             self._small_until = self._slow_until = -math.inf

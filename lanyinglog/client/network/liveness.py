@@ -26,7 +26,7 @@ from typing import NamedTuple
 STEPS = 8
 """`Timing.silence_s` has this many steps. A connection that is late is checked once in each."""
 HANDSHAKE_ROUND_TRIPS = 3
-"""TCP, TLS and the welcome."""
+"""The round trips of connecting: TCP, TLS and the welcome."""
 LATE_PINGS = 2
 """So many late answers in a row show a long round trip. One alone may be a pause of the node."""
 ROUND_TRIP_S_MAX = 8.0
@@ -109,11 +109,15 @@ class Liveness:
         return self._ping.silent_at
 
     def doubt(self, silent_at: float) -> None:
-        """Another connection to the node is late, and counts as silent at ``silent_at``. Both then cost one wait."""
+        """Makes the next check ping at once, because another connection to the node is late and counts as silent at
+        ``silent_at``. Both then cost one wait.
+        """
         self._doubted_until = silent_at
 
     def forget_round_trip(self) -> None:
-        """The late answers were the server's fault, so the next ones must count as late too."""
+        """Forgets the measured times of pings. The late answers were the server's fault, so the next ones must count as
+        late too.
+        """
         self._ping_times_s.clear()
 
     def check(self, now: float, seen: Observation) -> CheckResult:

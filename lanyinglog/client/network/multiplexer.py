@@ -24,7 +24,8 @@ from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Unsubscribe
 
 OnFrame = Callable[[WireMessage | None], None]
-"""Gets None when the connection ends. For a frame it may raise an error, with which the connection then ends."""
+"""A callback for a frame, which gets None when the connection ends. For a frame it may raise an error, with which the
+connection then ends."""
 T = TypeVar("T")
 
 
@@ -94,14 +95,19 @@ class Multiplexer:
         return request
 
     def forget(self, request: int) -> None:
-        """The reply to a sent request stays due, so that callers who give up early still reveal a frozen node."""
+        """Drops the callback of ``request``, and the request too if it is still unsent.
+
+        The reply to a sent request stays due, so that callers who give up early still reveal a frozen node.
+        """
         asked = self._asked.pop(request, None)
         was_sent = self._unsent_requests.pop(request, None) is None
         if asked is not None and was_sent:
             self._asked[request] = _Asked(None, asked.size)
 
     async def ask(self, message: WireMessage) -> WireMessage:
-        """Like `NodeConnection.ask`. The reply may take any time, as long as the node answers pings."""
+        """Sends a request and returns its reply, like `NodeConnection.ask`. The reply may take any time, as long as the
+        node answers pings.
+        """
         reply: WireMessage | None = None
         has_ended = self._new_event()
 
@@ -124,7 +130,9 @@ class Multiplexer:
         return reply
 
     def _cancel_fetch(self, request: int) -> None:
-        """A fetch that still waits at the node would take messages that nobody gets."""
+        """Cancels the fetch ``request`` if it still waits at the node, where it would take messages that nobody
+        gets.
+        """
         is_at_node = self._asked.pop(request, None) is not None
         if is_at_node and SHARED_FEATURE in self.welcome.features:
             self.send(Unsubscribe(), request)
@@ -174,7 +182,9 @@ class Multiplexer:
             await self.conn.aclose()
 
     def _closing(self, part: Callable[[], Awaitable[T]]) -> Callable[[], Awaitable[T]]:
-        """Takes no request from the moment in which ``part`` ends. The other parts take a few more turns to end."""
+        """Wraps ``part`` so that the connection takes no request from the moment in which it ends. The other parts take
+        a few more turns to end.
+        """
 
         async def run_part() -> T:
             try:
@@ -210,7 +220,10 @@ class Multiplexer:
                 await self.conn.send_encoded(self._take_unsent())
 
     def _take_unsent(self) -> list[bytes]:
-        """A write takes a pass of the event loop, in which a busy client gets many requests."""
+        """Removes and returns the frames for one write: all those of streams, and requests up to about `SEND_BYTES`.
+
+        A write takes a pass of the event loop, in which a busy client gets many requests.
+        """
         frames, self._unsent_frames = self._unsent_frames, []
         size = 0
         while self._unsent_requests and size < SEND_BYTES:

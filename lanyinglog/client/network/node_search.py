@@ -20,7 +20,7 @@ from lanyinglog.net.address import Address
 
 
 class NodeSearch:
-    """One search, in the order of `NodeTable.candidates`. It adds the servers that fail to ``failed``."""
+    """One search for any node, in the order of `NodeTable.candidates`. It adds the servers that fail to ``failed``."""
 
     def __init__(self, servers: NodeDialler, failed: FailedServers, favourite: Address | None) -> None:
         self._servers = servers
@@ -32,7 +32,9 @@ class NodeSearch:
         self._tasks: TaskGroup
 
     async def run(self) -> NodeConnection:
-        """It has no timeout. Raises as `NodeDialler.try_open` does."""
+        """Returns a connection to the first node that answers, preferably in the client's zone. It has no timeout.
+        Raises as `NodeDialler.try_open` does.
+        """
         conn = await first_opened(self._found, self._dial_in_order)
         if conn is None:
             raise self._error or anyio.get_cancelled_exc_class()  # asyncio cancels every task when its loop ends
@@ -53,7 +55,9 @@ class NodeSearch:
                 await anyio.sleep(backoff.next_s())
 
     async def _give_turn(self, address: Address) -> None:
-        """Returns when the server has failed, or when its handshake is overdue. That goes on beside the next ones."""
+        """Dials ``address``, and returns when that has failed, or when its handshake is overdue. An overdue one goes on
+        beside the next ones.
+        """
         if address in self._dialling:
             return
         self._dialling.add(address)

@@ -20,7 +20,8 @@ from lanyinglog.net.address import Address, parse_address
 from lanyinglog.wire.replies import Welcome
 
 SERVERS_MAX = 64
-"""Far more than any cluster has. It bounds what a faulty node can make the client remember."""
+"""The most servers in a table, which is far more than any cluster has. It bounds what a faulty node can make the client
+remember."""
 AVOIDED_S = 60.0
 """For this long, readers try a server that was silent only after the others."""
 
@@ -68,7 +69,9 @@ class _Record:
 
 
 class NodeTable:
-    """Readers prefer servers in ``zone``, and then the ``given`` ones."""
+    """The known servers of one log, with their failures and their leader. Readers prefer servers in ``zone``, and then
+    the ``given`` ones.
+    """
 
     def __init__(self, given: Sequence[Address], zone: str | None = None) -> None:
         self.given = frozenset(given)
@@ -177,7 +180,10 @@ class NodeTable:
 
     # -------------------------------------------------------------------------------------------------- failures
     def _record(self, address: Address) -> _Record:
-        """A server that has been evicted meanwhile gets a record that is not kept."""
+        """Returns the record of ``address``.
+
+        A server that has been evicted meanwhile gets a record that is not kept.
+        """
         return self._records.get(address) or _Record()
 
     def failed_dials(self, address: Address) -> int:
@@ -238,7 +244,7 @@ class NodeTable:
 
     @property
     def cause(self) -> NodeFailure | None:
-        """What explains a wait best: the leader's failure, or else the latest one. None after a served request."""
+        """The failure that explains a wait best: the leader's, or else the latest one. None after a served request."""
         if self._latest is None:
             return None
         for refusal in self.failing_with(FailureKind.FULL):
@@ -256,7 +262,7 @@ class NodeTable:
         return replace(failure, text=f"{failure.text} (other nodes have named it as the leader)")
 
     def explain(self) -> str:
-        """`cause`, for the message of a timeout."""
+        """Returns `cause` as text, for the message of a timeout."""
         cause = self.cause
         if cause is not None:
             return cause.text

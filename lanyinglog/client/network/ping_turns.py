@@ -28,7 +28,7 @@ class PingGroup:
 
     def __init__(self, node: Hashable, heard_at: float) -> None:
         self.members: OrderedDict[Pinger, Hashable] = OrderedDict()
-        """Each with its client, in the order of their turns."""
+        """The connections of the group, each with its client, in the order of their turns."""
         self.heard_at = heard_at
         """When the node answered the last turn."""
         self._node = node

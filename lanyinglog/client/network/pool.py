@@ -40,7 +40,7 @@ CONNECTIONS_STEP = 16
 """Each `Traffic` may have this many connections, and opens as many at a time."""
 GROWTH_S = 1.0
 CONNECTIONS_MAX = 64
-"""The limit instead, while a call has been in line for `GROWTH_S`."""
+"""The connections that a `Traffic` may have instead, while a call has been in line for `GROWTH_S`."""
 UNWANTED_OPENING_S = 1.5
 """How long a further connection goes on opening when nobody is in line any more."""
 UNHEARD_S = 0.25
@@ -50,7 +50,7 @@ USUAL_CALLS_MAX = 24
 SHARED_QUIET_S = 0.7
 """How long a leader may send nothing to several calls before it is pinged, however long `Timing.silence_s` is."""
 PUBLISHES_MAX = 1_024
-"""With more in flight, a node stops reading the connection."""
+"""The most publishes in flight on one connection. With more in flight, a node stops reading the connection."""
 T = TypeVar("T")
 
 
@@ -156,7 +156,9 @@ class PooledConnection(Multiplexer):
         return False
 
     async def doubt_quiet_leader(self) -> None:
-        """On a connection of its own, a new call would have found a new leader without waiting for the silent one."""
+        """Pings the leader early whenever several calls wait and it has sent nothing for `SHARED_QUIET_S`. On a
+        connection of its own, a new call would have found a new leader without waiting for the silent one.
+        """
         while True:
             await anyio.sleep(SHARED_QUIET_S)
             now = anyio.current_time()
@@ -252,7 +254,10 @@ class CallPool:
 
     # ----------------------------------------------------------------------------------------------------- slots
     async def _take_slot(self, traffic: Traffic) -> PooledConnection | None:
-        """None without running tasks for a shared connection: in a survey, or in a clean-up after a cancellation."""
+        """Takes a slot of a connection, after waiting in line if none is free, and returns that connection.
+
+        Returns None without running tasks for a shared connection: in a survey, or in a clean-up after a cancellation.
+        """
         if self._running_tasks is None:
             return None
         if traffic not in self._lines:
@@ -365,7 +370,9 @@ class CallPool:
         return min(wanted, allowed - len(carrying))
 
     async def _grow(self) -> None:
-        """Calls that wait for long at the node must not hold up those in line."""
+        """Serves the lines periodically while there are any, which opens further connections. Calls that wait for long
+        at the node must not hold up those in line.
+        """
         try:
             while self._lines:
                 await anyio.sleep(GROWTH_S / 4)

@@ -35,7 +35,10 @@ EDGE_MOVES = 2
 
 
 class Replacements:
-    """The count of one client. ``now`` returns monotonic seconds, and each ``queue_s`` is `Link.queue_s`."""
+    """Counts the silent connections that one client has replaced in a row.
+
+    ``now`` returns monotonic seconds, and each ``queue_s`` is `Link.queue_s`.
+    """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now

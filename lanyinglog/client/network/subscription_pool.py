@@ -31,7 +31,7 @@ from lanyinglog.wire.replies import ConnectionLimits, Pong, Push, Unsubscribed
 from lanyinglog.wire.requests import Credit, Subscribe, Unsubscribe
 
 UNREAD_BYTES_MAX = 32 << 20
-"""The limit of a slot. Only a node that ignores the subscription's credit can reach it."""
+"""The most unread bytes in a slot. Only a node that ignores the subscription's credit can reach it."""
 FRAME_OVERHEAD_BYTES = 64
 """What a frame counts towards that limit beside its body."""
 READ_S_MAX = 0.025
@@ -165,7 +165,9 @@ class SharedConnection(Multiplexer):
         self._has_large_pushes = False
 
     def has_free_slot(self, lineage: Lineage) -> bool:
-        """A subscription learns routes and eras from the welcome, so it can't join once that is outdated."""
+        """Whether another subscription may join this connection. A subscription learns routes and eras from the
+        welcome, so it can't join once that is outdated.
+        """
         if self.is_retired or not self.is_open or self.conn.routes_changed or lineage != self._lineage:
             return False
         # The node counts a released slot until it has confirmed its end, and its stream stays open that long.

@@ -30,9 +30,10 @@ QUIET_STEPS = 5
 REDIAL_S = 2.5
 """A spare connection that is no better is given up after this long, because another node may lead by then."""
 PROVING_SILENCES = 2
-"""An earlier acknowledgement on a spare proves nothing: a late server has had the resent write for longer."""
+"""After this many `Timing.silence_s`, an acknowledgement on a spare shows that replacing has helped. An earlier
+acknowledgement on a spare proves nothing: a late server has had the resent write for longer."""
 FAST_GREETING_S = 0.15
-"""No slow link carries a hello and its welcome in less."""
+"""A connection whose greeting took less is not on a slow link. No slow link carries a hello and its welcome in less."""
 
 
 class Watchers:
@@ -126,13 +127,15 @@ class Watcher:
         """Whether the connection is in use even while nobody waits, as that of an unread subscription is."""
 
     def expect_reply(self) -> None:
-        """Comes before a request is counted by ``is_reply_due``."""
+        """Starts the timer for a reply, unless one is due already. Call it before a request is counted by
+        ``is_reply_due``.
+        """
         if not self._is_reply_due():
             self._reply_due_since = self._now()
             self.expect_pushes()
 
     def expect_pushes(self) -> None:
-        """Comes whenever ``awaits_pushes`` turns true."""
+        """Wakes the watcher if it has no timer. Call it whenever ``awaits_pushes`` turns true."""
         if self._is_parked:
             self._check_due.ring()
 
@@ -141,7 +144,9 @@ class Watcher:
         self._kept_s_max = min(self._kept_s_max, timeout)
 
     async def run(self) -> NoReturn:
-        """Raises `ConnectionLost` when the connection is replaced or gone. Its user then connects as after any loss."""
+        """Watches the connection, and raises `ConnectionLost` when it is replaced or gone. Its user then connects as
+        after any loss.
+        """
         self._servers.watchers.running[self] = None
         try:
             with self._servers.tracker.connected():
@@ -161,7 +166,7 @@ class Watcher:
         raise self._silence()
 
     def _release_user(self) -> None:
-        """The callbacks form a cycle with the connection's user, and a node may never free a cycle."""
+        """Drops the callbacks. They form a cycle with the connection's user, and a node may never free a cycle."""
         self._is_reply_due = self._awaits_pushes = self._unconfirmed_bytes = lambda: False
         self._on_recovery = lambda: None
 
@@ -169,7 +174,7 @@ class Watcher:
         return ConnectionLost(f"{self._conn.address} was silent for {self._silence_s:g} s", FailureKind.SILENT)
 
     async def _send_pings(self) -> NoReturn:
-        """This is a task of its own, because a frozen node can block a write."""
+        """Sends a ping whenever one is due. This is a task of its own, because a frozen node can block a write."""
         while True:
             await self._ping_due.wait(math.inf)
             while not await self._conn.ping():  # noqa: ASYNC110  # an event would slow down every write
@@ -305,7 +310,9 @@ class Watcher:
         self._check_due.ring()
 
     def doubt(self, silent_at: float) -> None:
-        """See `Liveness.doubt`."""
+        """Has a connection that waits ping at once, because its node may be silent at ``silent_at``. See
+        `Liveness.doubt`.
+        """
         if self._is_waiting() and self._state is State.ANSWERING:
             self._liveness.doubt(silent_at)
             self.check_soon()

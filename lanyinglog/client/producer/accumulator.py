@@ -69,7 +69,7 @@ class Accumulator:
         self.messages = 0
         """Messages added and not taken."""
         self.bytes = 0
-        """Their approximate encoded size."""
+        """The approximate encoded size of `messages`."""
 
     def add(self, call: PublishCall) -> bool:
         """Appends a call's messages, starting a new batch if needed. Raises the reason if its source is refused.
@@ -200,7 +200,7 @@ class Accumulator:
         return batch
 
     def drain(self) -> list[Batch]:
-        """Empties the queue. The batches are not encoded, and serve only to report outcomes."""
+        """Empties the queue, and returns its batches. They are not encoded, and serve only to report outcomes."""
         with self._lock:
             self._close()
             drained = [Batch(_segments_of(draft.calls)) for draft in self._closed]

@@ -60,7 +60,7 @@ class FlightState(Enum):
 
 @dataclass(slots=True)
 class _Reduction:
-    """A joint flight is sent with one part only: the first of those that have not been rejected."""
+    """The state of a joint flight that is sent with one part only: the first of those that have not been rejected."""
 
     rejections: list[LanyingError] = field(default_factory=list)
     tainted: bool = False
@@ -72,7 +72,7 @@ class InflightBatch(Generic[B]):
     """A numbered batch, called a *flight* in this package. ``encoded`` is its wire form."""
 
     batches: Sequence[B]
-    """Only a joint flight has more than one."""
+    """The batches that it carries. Only a joint flight has more than one."""
     count: int
     """The number of messages."""
     number: int

@@ -25,7 +25,8 @@ from lanyinglog.format.tables import split_run, table_of
 
 PARTS_MAX = 128
 BYTES_MAX = 64 << 10
-"""The leader commits larger batches without waiting for each other, so they would gain little."""
+"""The largest joint batch. The leader commits larger batches without waiting for each other, so they would gain
+little."""
 REFUSAL_COST = 24
 """This many stored parts make up for one refusal."""
 DEBT_TO_STOP = 4 * REFUSAL_COST
@@ -56,7 +57,10 @@ class JointPart:
 
     @cached_property
     def rows(self) -> _Rows | None:
-        """None if it can't be joined. A condition on topics may need long reads, which would hold up other parts."""
+        """The rows that the part tests and writes, or None if it can't be joined.
+
+        A condition on topics may need long reads, which would hold up other parts.
+        """
         tested, incremented = set(), set()
         conditions = skim_conditions(self.conditions)
         for table, key, is_increment in conditions:
@@ -91,7 +95,7 @@ def conditions_of(parts: Sequence[JointPart], attempt: Attempt | None = None) ->
 
 
 class Joiner:
-    """The choices of one producer or worker."""
+    """Chooses which parts one producer or worker joins, and stops joining while refusals are frequent."""
 
     def __init__(self) -> None:
         self.is_offered = False

@@ -8,7 +8,7 @@ threshold to twice that block's size (mallopt(3), "dynamic mmap threshold").
 from __future__ import annotations
 
 BLOCK_BYTES = 16 << 20
-"""At most twice as much free memory stays in the process."""
+"""The size of the block that is freed. At most twice as much free memory stays in the process."""
 
 
 def keep_freed_memory() -> None:

@@ -13,7 +13,8 @@ from lanyinglog.client.producer.joint import PARTS_MAX
 from lanyinglog.client.producer.sequencer import JOINT_BATCHES_MIN
 
 COMMIT_PER_ENCODING_MAX = 16
-"""Nearby nodes with local disks commit a joint batch in about ten times the time of its encoding."""
+"""Halves are used only if a commit takes less than this many times its encoding. Nearby nodes with local disks commit a
+joint batch in about ten times the time of its encoding."""
 
 
 class JointOverlap:
@@ -27,7 +28,7 @@ class JointOverlap:
         return acked_at < self._quick_until
 
     def parts_max(self, calls: int, acked_at: float) -> int:
-        """The limit of the next joint batch. ``calls`` were in the last one, or wait."""
+        """Returns the most parts of the next joint batch. ``calls`` were in the last one, or wait."""
         if not self.is_worthwhile(acked_at) or calls < 2 * JOINT_BATCHES_MIN:
             return PARTS_MAX
         return min(math.ceil(calls / 2), PARTS_MAX)

@@ -36,7 +36,10 @@ class ProducerPool:
         self._idle[log, is_owned].clear()
 
     async def store(self, log: str, send: SendAs, *, is_owned: bool = False) -> Stored:
-        """The batch has a producer to itself, so no other request waits for the verdict on its conditions."""
+        """Stores a batch by calling ``send`` with an idle producer and its next number.
+
+        The batch has that producer to itself, so no other request waits for the verdict on its conditions.
+        """
         while True:
             producer, number = self.take(log, is_owned=is_owned)
             try:

@@ -231,7 +231,9 @@ class Publisher(Source, AsyncWithOnly):
         return self._ended or self._tasks.cancel_scope.cancel_called or self._tasks in redirection.blocked
 
     async def _prepare_refusal(self) -> None:
-        """Yields, or a caller that retries would block the event loop for ever. Raises if a test blocks the client."""
+        """Yields to the event loop before a call is refused, and raises if a test blocks the client. Otherwise a caller
+        that retries would block the event loop for ever.
+        """
         await anyio.lowlevel.checkpoint()
         redirection.check_unblocked(self._tasks)
 

@@ -128,7 +128,7 @@ class Sender(Pipeline):
         return self._queue(call) and self._sleeping and self._sequencer.has_capacity
 
     def send(self, call: PublishCall) -> None:
-        """Like `add`, but wakes the task if needed, or sends directly. Event loop thread only."""
+        """Appends a call like `add`, and wakes the task if needed, or sends directly. Event loop thread only."""
         conn = None
         batch = None
         if self._is_single:
@@ -201,7 +201,7 @@ class Sender(Pipeline):
             self._wake_task()
 
     def require_reachable(self) -> Awaitable[None]:
-        """See `Servers.require_reachable`."""
+        """Raises `NotSent` if no leader has answered for ``fail_fast_after``. See `Servers.require_reachable`."""
         return self._servers.require_reachable(Need.LEADER, NotSent)
 
     def timeout_message(self, timeout: float) -> str:
@@ -232,7 +232,7 @@ class Sender(Pipeline):
             self.router.flushers -= 1
 
     def wake_all(self) -> None:
-        """`wake` for each log."""
+        """Calls `wake` on the sender of each log."""
         for sender in list(self.router.pipelines.values()):
             sender.wake()
 
@@ -248,7 +248,9 @@ class Sender(Pipeline):
 
     # ------------------------------------------------------------------------------------------------------- task
     async def run(self) -> None:
-        """Runs until `stop`. An unexpected error ends it, and is raised to publishers. Subscriptions continue."""
+        """Sends batches to the leader until `stop`. An unexpected error ends it, and is raised to publishers.
+        Subscriptions continue.
+        """
         try:
             with self._running:
                 await with_reconnects(self._servers, self._connect, self._drive, self._backoff)
@@ -308,7 +310,9 @@ class Sender(Pipeline):
         return sum(len(flight.encoded) for flight in self._flights.values()) + self._uploads.unconfirmed_bytes
 
     def _resume_sending(self) -> None:
-        """The node answers again. Its silence does not count as a stall, because an upload may have caused it."""
+        """Lets sending go on when a silent node answers again. Its silence does not count as a stall, because an upload
+        may have caused it.
+        """
         self._reply_due_since = self._now()
         self._recovered.set()
 

@@ -56,7 +56,7 @@ class Senders:
                 await self._logs.wait_change(self._logs.routes)
 
     def stop(self, failure: Exception, reason: str) -> None:
-        """See `Sender.stop`."""
+        """Stops the senders of all logs, which fails their outstanding messages. See `Sender.stop`."""
         self._is_stopped = True
         self.router.moving.clear()
         for sender in list(self.router.pipelines.values()):

@@ -67,7 +67,8 @@ from lanyinglog.format.results import Stored
 WINDOW = 16
 """The most unsettled batches per producer id. The log remembers this many acknowledgements per producer."""
 JOINT_BATCHES_MIN = WINDOW
-"""A joint flight holds up later batches as a full window does, so it must carry at least as much."""
+"""The fewest batches in a joint flight. A joint flight holds up later batches as a full window does, so it must carry
+at least as much."""
 _PARTIAL_ERRORS = BadBatch | BadTopic | Forbidden | TooManyTopics
 """Errors that may concern only some of a batch's messages. The others can be stored without them."""
 _TABLE_ERRORS = StorageFull | UnsupportedVersion
@@ -134,7 +135,9 @@ class Sequencer(Generic[B]):
         return len(self._window) < self.window_max
 
     def may_join(self, batches: int) -> bool:
-        """Whether that many could form a joint flight. A smaller window means that less should be in flight."""
+        """Whether that many ``batches`` could form a joint flight. A smaller window means that less should be in
+        flight.
+        """
         return batches >= JOINT_BATCHES_MIN and self.window_max >= WINDOW and self.joiner.is_on
 
     @property

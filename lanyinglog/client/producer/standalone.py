@@ -18,7 +18,7 @@ from lanyinglog.format.batch import RunParts, check_runs, encode_batch, encoded_
 from lanyinglog.format.conditions import Attempt, Requirement
 
 _UNTRACED = Source(BatchOptions(), is_traced=False)
-"""With a trace context in its headers, a repeated batch would not be the same."""
+"""A source that adds no trace context. With a trace context in its headers, a repeated batch would not be the same."""
 
 
 @dataclass(slots=True)

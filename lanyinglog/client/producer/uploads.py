@@ -27,14 +27,20 @@ from lanyinglog.wire.requests import Publish
 LARGE_BYTES = 32 << 10
 """More than this is not sent at once without a probe."""
 PROBE_PINGS, PROBE_PING_BYTES = 6, 1_400
-"""Each fills a packet, and is answered 0.6 s after the last one at 20 kbit/s."""
+"""The number and size of a probe's pings.
+
+Each fills a packet, and is answered 0.6 s after the last one at 20 kbit/s.
+"""
 LATE_PROBE_S = 1.0
 WINDOW = 3
 """Small batches or parts in flight. The replies to all of the client's connections may have to wait behind them."""
 
 
 class PacedUploads:
-    """The probes and parts of ``conn``. The sender passes it all replies, and sends nothing else during its calls."""
+    """Sends the probes and the parts of large batches on ``conn``.
+
+    The sender passes it all replies, and sends nothing else during its calls.
+    """
 
     def __init__(self, conn: NodeConnection, expect_reply: Callable[[], None]) -> None:
         self._conn = conn
@@ -66,7 +72,9 @@ class PacedUploads:
         self._probed_at = self._now()
 
     async def _probe_singly(self) -> None:
-        """Where both directions share the link, as on a radio, no reply comes before the last ping has passed. A pause
+        """Times one padded ping after another, and tells the link if they show that it is slow.
+
+        Where both directions share the link, as on a radio, no reply comes before the last ping has passed. A pause
         of the node looks the same, but only a slow link delays each full packet more than an empty one.
         """
         round_trip_s = await self._time_pings(1, 0)

@@ -12,7 +12,7 @@ from lanyinglog.push.names import AUDIENCE_INDEX_TABLE, MEMBERS_TABLE
 from lanyinglog.push.rows import parse_row
 
 FEW_AUDIENCES = 20
-"""Up to this many, looking at each is cheap, and a cluster has no index."""
+"""Up to this many audiences, looking at each is cheap, and a cluster has no index."""
 POSITION_KEY = "@position"
 """This row has the ``seq`` of the last change that is indexed, or the key ``after`` which building continues."""
 _UNINDEXED_MAX = 900
@@ -29,7 +29,7 @@ async def audiences_of(client: LogAccess, user: str, *, linearizable: bool = Fal
 async def audiences_by_user(
     client: LogAccess, users: Iterable[str], *, linearizable: bool = False
 ) -> dict[str, set[str]] | None:
-    """`audiences_of` for each of ``users``. Each further user costs one read."""
+    """Returns the audiences of each of ``users``, as `audiences_of` does. Each further user costs one read."""
     index, keys = client.table(AUDIENCE_INDEX_TABLE), {user_key(user): user for user in users}
     found: dict[str, set[str]] = {}
     try:

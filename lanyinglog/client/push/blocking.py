@@ -38,7 +38,7 @@ class BlockingNotifications(ReopeningWrapper[Notifications]):
 
 
 class BlockingTemplates(ReopeningWrapper[Templates]):
-    """See `Templates`."""
+    """``client.templates`` of the blocking client. See `Templates`."""
 
     set = blocking_method(Templates.set)
     change = blocking_method(Templates.change)
@@ -48,7 +48,7 @@ class BlockingTemplates(ReopeningWrapper[Templates]):
 
 
 class BlockingAudiences(ReopeningWrapper[Audiences]):
-    """See `Audiences`."""
+    """``client.audiences`` of the blocking client. See `Audiences`."""
 
     add = blocking_method(Audiences.add)
     remove = blocking_method(Audiences.remove)
@@ -61,7 +61,7 @@ class BlockingAudiences(ReopeningWrapper[Audiences]):
 
 
 class BlockingBroadcasts(ReopeningWrapper[Broadcasts]):
-    """See `Broadcasts`."""
+    """``client.broadcasts`` of the blocking client. See `Broadcasts`."""
 
     send = blocking_method(Broadcasts.send)
     send_all = blocking_method(Broadcasts.send_all)
@@ -74,7 +74,7 @@ class BlockingBroadcasts(ReopeningWrapper[Broadcasts]):
 
 
 class BlockingWebhooks(ReopeningWrapper[Webhooks]):
-    """See `Webhooks`."""
+    """``client.webhooks`` of the blocking client. See `Webhooks`."""
 
     add = blocking_method(Webhooks.add)
     list = blocking_method(Webhooks.list)

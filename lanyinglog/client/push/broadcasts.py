@@ -120,7 +120,9 @@ class Broadcasts:
     async def send_all(
         self, /, variants: Variant | Sequence[Variant] = "", *, once: str | None = None, **options: Any
     ) -> str:
-        """Like `send`, with the same ``options``, but to all users who have a device, a preference or an inbox."""
+        """Starts a broadcast to all users who have a device, a preference or an inbox. It takes the ``options`` of
+        `send`.
+        """
         if "wake_after" in options or "title" in options or "audience" in options:
             raise BadRequest("send_all takes the title or variants first, and has no audience and no wake_after")
         broadcast = _broadcast_of(ALL, variants, **options)
@@ -223,7 +225,9 @@ async def steps_after_release(client: LogAccess, id: str, steps: Sequence[Step])
 
 
 async def steps_before_release(client: LogAccess, user: str, id: str) -> list[Step]:
-    """For ``why``, if ``id`` is a broadcast for which the limiter has decided nothing about ``user``."""
+    """Returns the step that tells ``why`` what keeps the broadcast ``id`` from ``user``, about whom the limiter has
+    decided nothing. The list is empty if ``id`` is no broadcast.
+    """
     run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id)))
     if run is None:
         return []

@@ -16,7 +16,9 @@ CHECK_S_MAX = 2.0
 
 
 async def check_sent_category(client: LogAccess, name: str | None, *, is_stored: bool = False) -> None:
-    """Warns unless ``name`` is set. With strict categories it raises `BadRequest`, unless that is too late."""
+    """Warns unless the category ``name`` is set. With strict categories it raises `BadRequest`, unless that is too late
+    because the notification ``is_stored``.
+    """
     unset, is_strict = await _find_unset(client, () if name is None else (name,))
     refusal = f"the category {name} was never set, and categories are strict, so nobody gets it"
     if unset and not is_strict:
@@ -28,7 +30,10 @@ async def check_sent_category(client: LogAccess, name: str | None, *, is_stored:
 
 
 async def check_chosen_categories(client: LogAccess, names: Collection[str]) -> None:
-    """For a user's preferences. It never refuses, because a withdrawal of consent must always be stored."""
+    """Warns of each of ``names``, from a user's preferences, that is not a set category.
+
+    It never refuses, because a withdrawal of consent must always be stored.
+    """
     for name in (await _find_unset(client, names))[0]:
         warn(f"the category {name} was never set: if it is misspelt, this choice has no effect", once=True)
 

@@ -19,17 +19,17 @@ from lanyinglog.push.notifications.owners import OPENID_KIND, owner_keys
 from lanyinglog.push.notifications.profiles import profile_of
 
 BATCH_DEVICES = 200
-"""One round of the planner. Each has a condition, of which a batch may have 256."""
+"""The devices in a batch, which is one round of the planner. Each has a condition, of which a batch may have 256."""
 BATCH_TOKEN_BYTES = 200 << 10
 BATCHES_AHEAD = 3
-"""Published and not yet applied. A notification waits for these at most."""
+"""The most batches that are published and not yet applied. A notification waits for these at most."""
 APPLY_S = 60.0
 WARN_S = 5.0
 _POLL_S_MIN, _POLL_S_MAX = 0.01, 0.25
 
 
 async def checked_devices(given: Iterable[object], kinds: Mapping[str, str]) -> list[ImportedDevice]:
-    """Each device of ``given`` once. Raises `BadRequest`, which counts them from 1."""
+    """Validates the devices of ``given``, and returns each once. Raises `BadRequest`, which counts them from 1."""
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
         raise BadRequest("devices must be a list of objects with user, provider and token")
     found: dict[tuple[str, str], ImportedDevice] = {}
@@ -56,7 +56,9 @@ def _merged(first: ImportedDevice, again: ImportedDevice) -> ImportedDevice:
 
 
 async def import_devices(client: LogAccess, devices: Sequence[ImportedDevice], *, overwrite: bool) -> DeviceImport:
-    """Returns when a pusher has stored the last. Raises `Unavailable` if it stores none for `APPLY_S`."""
+    """Publishes ``devices``, and returns their counts when a pusher has stored the last. Raises `Unavailable` if it
+    stores none for `APPLY_S`.
+    """
     imported, kinds = 0, await read_kinds(client)
     unapplied: deque[tuple[str, int]] = deque()  # the user and timestamp of each batch's last command
     for batch in _batches(devices):
@@ -85,7 +87,7 @@ def _batches(devices: Sequence[ImportedDevice]) -> Iterator[Sequence[ImportedDev
 async def _publish(
     client: LogAccess, devices: Sequence[ImportedDevice], kinds: Mapping[str, str], *, overwrite: bool
 ) -> tuple[Sequence[ImportedDevice], int]:
-    """Returns those of ``devices`` that it has published, and the timestamp of the last.
+    """Publishes the registrations of ``devices``. Returns those that it has published, and the timestamp of the last.
 
     A list is older than what apps have registered. So it leaves out each device that has, or has had, an owner.
     """

@@ -30,7 +30,7 @@ _PAGE_ROWS = 100
 
 
 async def read_inbox(client: LogAccess, user: str, now: float, *, min_seq: int = 0) -> list[InboxEntry]:
-    """The newest 100 entries, oldest first."""
+    """Returns the newest 100 entries in the inbox of ``user``, including broadcasts, oldest first."""
     inbox = client.table(names.INBOX_TABLE)
     own = [entry async for row in inbox.scan(inbox_prefix(user), min_seq=min_seq) if (entry := entry_of(row))]
     shared = (await _read_broadcasts(client, [user]))[user]
@@ -100,7 +100,9 @@ async def _broadcasts_by_user(
     entries: Sequence[InboxEntry],
     indexed: Mapping[str, set[str]] | None = None,
 ) -> dict[str, list[InboxEntry]]:
-    """With ``indexed``, each user is looked for only in their own audiences, and not in those of all ``users``."""
+    """Returns, for each of ``users``, those of the broadcasts ``entries`` that the user gets. With ``indexed``, each
+    user is looked for only in their own audiences, and not in those of all ``users``.
+    """
     if not entries:
         return {user: [] for user in users}
     audiences: dict[str | None, list[InboxEntry]] = defaultdict(list)

@@ -50,7 +50,9 @@ async def find_member(client: LogAccess, audience: str, user: str) -> Listed | N
 
 
 async def read_members(client: LogAccess, broadcast: Broadcast, listed: Sequence[Listed]) -> list[AudienceMember]:
-    """Completes users and their scores. A broadcast that learns nothing needs no more than those."""
+    """Returns the ``listed`` users as members, with their preferences and visits if ``broadcast`` needs them. A
+    broadcast that learns nothing needs only users and scores.
+    """
     users = [user for user, _ in listed]
     preferences = await read_preferences(client, users if broadcast.needs_survey or broadcast.has_trial else ())
     visits = await client.table(VISITS_TABLE).get_many(map(user_key, users if broadcast.needs_survey else ()))
@@ -61,7 +63,7 @@ async def read_members(client: LogAccess, broadcast: Broadcast, listed: Sequence
 
 
 async def read_preferences(client: LogAccess, users: Sequence[str]) -> dict[str, Preferences]:
-    """It does not parse the devices, which are most of a profile."""
+    """Returns the preferences of each of ``users``. It does not parse the devices, which are most of a profile."""
     rows = await client.table(USERS_TABLE).get_many(map(profile_key, users))
     return {
         user: parse_row(rows.get(profile_key(user)), lambda value: NO_PREFERENCES.updated(value["preferences"]))

@@ -21,7 +21,10 @@ class Claim(NamedTuple):
 
 
 async def claim_of_app(client: LogAccess, user: str, provider: str, openid: str) -> Claim:
-    """Raises `Forbidden`. By default it may take what another app has registered, for a change of accounts."""
+    """Returns the `Claim` under which an app may register ``openid`` for ``user``, or raises `Forbidden`.
+
+    By default it may take what another app has registered, for a change of accounts.
+    """
     key = device_id(provider, openid)
     row = await client.table(TOKENS_TABLE).get(key, linearizable=True)
     known = json_object(row.value) if row else {}

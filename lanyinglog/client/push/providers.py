@@ -54,7 +54,10 @@ async def kind_of(client: LogAccess, provider: object) -> str:
 
 
 async def warn_if_unknown(client: LogAccess, name: str) -> None:
-    """For a provider without a named kind. It is no error, because a plug-in's devices may come before the plug-in."""
+    """Warns if ``name``, a provider without a named kind, is neither built in nor announced by a pusher.
+
+    It is no error, because a plug-in's devices may come before the plug-in.
+    """
     with suppress(Forbidden):
         if name not in BUILT_IN and await client.table(SETUP_TABLE).get(provider_key(name)) is None:
             text = "no pusher has announced the provider %s: check the name, or its device will get nothing"

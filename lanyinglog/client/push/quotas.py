@@ -15,7 +15,10 @@ from lanyinglog.push.status import STATUS_TABLE
 
 
 async def steps_for_quotas(client: LogAccess, entry: InboxEntry, profile: Profile, steps: Sequence[Step]) -> list[Step]:
-    """Senders record nothing for each user of a broadcast, so this looks for the quotas of the user's providers."""
+    """Returns a step for each spent quota that holds up the broadcast ``entry`` for a user.
+
+    Senders record nothing for each user of a broadcast, so this looks for the quotas of the user's providers.
+    """
     shown, now = entry.notification, time.time()
     if entry.audience is None or all(step.status != QUEUED for step in steps) or now >= entry.created_at + shown.ttl_s:
         return []

@@ -12,7 +12,10 @@ Ask = Callable[..., Awaitable[dict[str, Any]]]
 
 
 async def cancel_scheduled(ask: Ask, user: str) -> None:
-    """Forgetting needs neither the right ``admin`` nor a leader that can find them, so it only warns without those."""
+    """Cancels the delayed notifications of ``user``, and warns of those that share a batch with other messages.
+
+    Forgetting needs neither the right ``admin`` nor a leader that can find them, so it only warns without those.
+    """
     try:
         for row in (await ask("delayed_notifications", user=user))["rows"]:
             if row["others"]:

@@ -25,9 +25,10 @@ async def read_status(client: LogAccess, kind: str | None = None, name: str | No
 
 
 async def provider_troubles(client: LogAccess, entry: InboxEntry, profile: Profile, known: Explanation) -> list[str]:
-    """For ``why``. Senders record no retry for a user, so this reads the reports of the user's providers.
+    """Returns, for ``why``, what is wrong with the providers that a queued notification waits for.
 
-    A broadcast may stay queued after it was sent, so only a problem that concerns the user's devices is named for it.
+    Senders record no retry for a user, so this reads the reports of the user's providers. A broadcast may stay queued
+    after it was sent, so only a problem that concerns the user's devices is named for it.
     """
     if not known.is_queued or time.time() >= entry.created_at + entry.notification.ttl_s:
         return []

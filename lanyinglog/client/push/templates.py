@@ -18,7 +18,9 @@ from lanyinglog.push.providers.overrides import overridden
 
 
 class Templates:
-    """See docs/rich-notifications.md. All methods raise `BadRequest` for an invalid argument."""
+    """Manages the texts of notifications, in several languages. See docs/rich-notifications.md. All methods raise
+    `BadRequest` for an invalid argument.
+    """
 
     def __init__(self, client: LogAccess) -> None:
         self._client = client
@@ -54,7 +56,8 @@ class Templates:
         default: str | None = None,
         vendor_ids: Mapping[str, str | None] | None = None,
     ) -> Template:
-        """Like `set`, but keeps what is not given, also if others change it at the same time.
+        """Changes the given parts of a template. Unlike `set`, it keeps what is not given, also if others change it at
+        the same time.
 
         None removes a language, a field of its texts, or a vendor's id.
         """
@@ -87,7 +90,9 @@ class Templates:
         return [template async for row in rows if (template := template_of(row))]
 
     async def remove(self, name: str) -> bool:
-        """Returns whether it existed. Notifications that have yet to wake devices fail; inboxes keep their texts."""
+        """Removes the template ``name``, and returns whether it existed. Notifications that have yet to wake devices
+        fail; inboxes keep their texts.
+        """
         if await self._row(name) is None:
             return False
         await self._setup._announce("template_remove", name)

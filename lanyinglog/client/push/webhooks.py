@@ -344,7 +344,9 @@ class Webhooks:
         await self._client.publish_batch([change, webhook_event("resumed", name)])
 
     async def rotate(self, name: str, *, overlap: Duration = OVERLAP_S) -> str:
-        """Returns a new secret. For ``overlap`` seconds, requests are signed with the old one too."""
+        """Replaces the webhook's secret, and returns the new one. For ``overlap`` seconds, requests are signed with the
+        old one too.
+        """
         overlap_s = seconds(overlap)
         if isinstance(overlap_s, bool) or not isinstance(overlap_s, int | float) or not 0 <= overlap_s <= OVERLAP_S_MAX:
             raise BadRequest(f"overlap must be 0 to {OVERLAP_S_MAX} seconds (30 days), not {overlap!r:.99}")
@@ -423,7 +425,10 @@ def _retried(endpoint: Endpoint) -> Change:
 
 
 def _ack_timeout_s(request_timeout: Duration | None) -> int:
-    """How long a frozen pusher holds up the keys whose requests it has begun. By then their receiver is done."""
+    """Returns the ack timeout of a webhook's group: its request timeout and a margin.
+
+    That is how long a frozen pusher holds up the keys whose requests it has begun. By then their receiver is done.
+    """
     return math.ceil(check_limit("request_timeout", request_timeout or TIMEOUT_S)) + MARGIN_S
 
 
@@ -433,7 +438,9 @@ async def read_endpoint(client: LogAccess, name: str) -> Endpoint | None:
 
 
 async def read_secrets(client: LogAccess, name: str) -> WebhookSecrets | None:
-    """Call it after `read_endpoint`. A client's reads never go back in time, so this one is as new."""
+    """Returns the secrets of the webhook ``name``, if it has any. Call it after `read_endpoint`. A client's reads never
+    go back in time, so this one is as new.
+    """
     return WebhookSecrets.decode(await client.table(SECRETS_TABLE).get(secrets_key(name)))
 
 

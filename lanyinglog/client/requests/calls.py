@@ -122,7 +122,9 @@ async def ask_node(servers: Servers, conn: Channel, verb: str, /, **arguments: A
 
 
 async def ask_at(servers: Servers, address: Address, verb: str, /, **arguments: Any) -> dict[str, Any]:
-    """`ask_node` at ``address``. If it is cancelled, its connection closes, which ends the node's work."""
+    """Runs the operation ``verb`` at ``address``, as `ask_node` does. If it is cancelled, its connection closes, which
+    ends the node's work.
+    """
     return await servers.calls_to(address).call(
         Traffic.REQUESTS, lambda conn: ask_node(servers, conn, verb, **arguments)
     )
@@ -135,7 +137,8 @@ async def _ask_page(servers: Servers, conn: Channel, request: OperationRequest) 
 
 
 async def _exchange(conn: Channel, request: WireMessage) -> WireMessage:
-    """`Channel.ask`, with a fallback for nodes that predate `OperationRequest`.
+    """Sends ``request`` and returns its reply, like `Channel.ask`, with a fallback for nodes that predate
+    `OperationRequest`.
 
     They get the operation's legacy frame (`wire.legacy`), and the reply is converted. Raises `UnsupportedVersion` if
     there is no such frame.
@@ -247,7 +250,9 @@ class _LeaderCall(Generic[T]):
         self._outcome = Outcome.DEFINITE
 
     async def run(self, timeout: float) -> T:
-        """Raises `BadRequest`, `UnsupportedVersion`, `StorageFull` or `Unavailable`, and with ``once`` any error."""
+        """Sends the request, and returns its result within ``timeout``. Raises `BadRequest`, `UnsupportedVersion`,
+        `StorageFull` or `Unavailable`, and with ``once`` any error.
+        """
         servers = self._servers
         await servers.require_reachable(Need.LEADER)
         with anyio.move_on_after(timeout):
@@ -334,7 +339,9 @@ async def store(servers: Servers, request: Publish | Delay, *, timeout: float) -
 
 
 async def store_standalone(servers: Servers, batch: StandaloneBatch, *, timeout: float) -> Stored:
-    """`store` for ``batch``. Also raises `Conflict` or `UnverifiableCondition` for one of its conditions."""
+    """Stores ``batch`` at the leader, as `store` does. Also raises `Conflict` or `UnverifiableCondition` for one of its
+    conditions.
+    """
     request = Publish(batch.encode(servers), servers.log)
     with batch.explaining(servers):
         ack = await store(servers, request, timeout=timeout)
@@ -364,7 +371,9 @@ class SharedNewest:
 
 
 async def cluster_name(servers: Servers, *, timeout: float) -> str:
-    """The name in the nodes' welcomes. Raises `Unavailable` if there has been none, and no node answers."""
+    """Returns the cluster's name from the nodes' welcomes. Raises `Unavailable` if there has been none, and no node
+    answers.
+    """
 
     async def name_at(_: Servers, conn: Channel) -> str:
         return conn.welcome.cluster

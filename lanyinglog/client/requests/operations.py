@@ -34,7 +34,9 @@ async def ask(
     select: Select | None = None,
     filter: str | None = None,
 ) -> dict[str, Any]:
-    """`calls.ask` in ``log``, or if that is None, in the logs that it concerns. ``filter`` is that of a listing."""
+    """Runs the operation ``verb`` (`calls.ask`) in ``log``, or if that is None, in the logs that it concerns.
+    ``filter`` is that of a listing.
+    """
     row = operation(verb)
     row.check(arguments)
     ask_in = partial(_ask_in, logs, row, arguments, timeout, select)
@@ -92,7 +94,9 @@ async def _list(
 async def _in_logs_of(
     logs: Logs, ask_in: Callable[[str], Awaitable[dict[str, Any]]], filter: str, timeout: float
 ) -> dict[str, Any]:
-    """Returns the first log's answer. A log that the client learns of meanwhile is asked too."""
+    """Calls ``ask_in`` for each log that ``filter`` spans, and returns the first log's answer. A log that the client
+    learns of meanwhile is asked too.
+    """
     answers: dict[str, dict[str, Any]] = {}
 
     async def ask_one(log: str) -> None:

@@ -155,7 +155,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
                 self.abandon(read)
 
     async def begin(self, asked: Asked, timeout: float) -> PendingRead[Asked, Result]:
-        """`start` for a task, which may have been cancelled together with the client."""
+        """Starts a read, as `start` does, from a task, which may have been cancelled together with the client."""
         await require_running(self._tasks)
         await self._servers.require_reachable(self.FAILS_FAST_WITHOUT)
         return self.start(asked, timeout)
@@ -355,7 +355,9 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
             await anyio.sleep(backoff.next_s())
 
     async def _has_seq(self, conn: NodeConnection, asked: Asked) -> bool:
-        """Tries ``asked`` on ``conn``, and closes that. The node waits a moment for the seq, as for any read."""
+        """Whether the node of ``conn`` has the ``min_seq`` of ``asked``. It tries the read, and closes ``conn``. The
+        node waits a moment for the seq, as for any read.
+        """
         other = Multiplexer(self._servers, conn, None)
         try:
             await other.run(partial(other.ask, self._fitted(conn, asked)))
@@ -382,7 +384,9 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
                 self._send_due.set()
 
     def _result(self, conn: NodeConnection, asked: Asked, reply: WireMessage) -> Result | LanyingError:
-        """What the caller gets. Raises `ConnectionLost` if another node may do better."""
+        """Returns what the caller gets for ``reply``: a result or an error. Raises `ConnectionLost` if another node may
+        do better.
+        """
         if isinstance(reply, Error):
             error = reply.exception()
             if isinstance(error, BadRequest | Rewound | UnsupportedVersion):

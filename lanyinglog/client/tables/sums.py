@@ -16,7 +16,9 @@ from lanyinglog.wire.tables import RowsGet
 
 
 async def read_sum(read: Callable[[RowsGet], Awaitable[RowPage]], table: str, key: str, ack: Ack) -> int:
-    """Raises only `SumUnknown`, because after another error a caller might add again."""
+    """Returns the sum that the increment acknowledged by ``ack`` has made. Raises only `SumUnknown`, because after
+    another error a caller might add again.
+    """
     unknown = f"the increment of the row {key!r} of {table} is stored, but its sum is unknown"
     try:
         page = await read(RowsGet(table, (key,), put_seq=ack.seq))

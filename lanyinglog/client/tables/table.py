@@ -78,7 +78,7 @@ class TableContext:
         await calls.announce(self.servers, change, name, timeout=await self.begin_async_call(timeout))
 
     async def begin_read(self, linearizable: bool, min_seq: int, timeout: Duration | None) -> tuple[int, float]:
-        """The seq that the read must include, and its timeout."""
+        """Checks a read's arguments, and returns the seq that it must include, and its timeout."""
         timeout = await self.begin_async_call(timeout)
         min_seq = _checked_seq(min_seq)
         newest = 0
@@ -243,7 +243,9 @@ class Table:
     def _start_get(
         self, key: str, min_seq: int, timeout: Duration | None, deliver: Callable[[PendingRows], object]
     ) -> Callable[[], None]:
-        """`get` for `LoopThread.call_without_task`."""
+        """Starts a `get` that is passed to ``deliver`` when it ends, and returns a function that abandons it. It is for
+        `LoopThread.call_without_task`.
+        """
         encode_key(key)
         assert isinstance(self._context, TableContext)
         reader, timeout = self._context.reader, self._context.begin_call(timeout)

@@ -55,7 +55,9 @@ DELETE = Deletion.DELETE
 
 
 def warn_if_updating(table: str, key: str) -> None:
-    """For a put. Call it in the caller's own task or thread."""
+    """Warns if a put of this row comes from the function of an update of the same row. Call it in the caller's own task
+    or thread.
+    """
     if _updated_row.get() == (table, key):
         warn(
             f"the function of an update or transact has put its own row of {table}. That is stored at once, and makes"
@@ -103,7 +105,7 @@ def note_increments(all_turns: TurnsByRow, required: Iterable[Requirement]) -> N
 
 
 class RowUpdate:
-    """One call: within `running`, alternate `read` and `write` until that has a result."""
+    """The attempts of one update of a row: within `running`, alternate `read` and `write` until that has a result."""
 
     def __init__(
         self,
@@ -134,7 +136,10 @@ class RowUpdate:
 
     @contextmanager
     def running(self, in_loop: Callable[[Callable[[], None]], None] = lambda call: call()) -> Iterator[None]:
-        """Enter it where the caller's function runs. An update by that function takes no turn: it could deadlock."""
+        """Marks the row as being updated for the block, and gives up the update's turn at its end.
+
+        Enter it where the caller's function runs. An update by that function takes no turn: it could deadlock.
+        """
         self._wants_turn = _updated_row.get() is None
         token = _updated_row.set(self._row)
         try:
@@ -159,7 +164,9 @@ class RowUpdate:
         return await self._get()
 
     async def write(self, store: Callable[[], Awaitable[T]]) -> T | None:
-        """The result of ``store``, whose first condition is on the row, or None if the update has to start again."""
+        """Calls ``store``, whose first condition is on the row, and returns its result, or None if the update has to
+        start again.
+        """
         try:
             result = await store()
         except Conflict as conflict:

@@ -156,7 +156,7 @@ class Watch(AsyncWithOnly):
             await self._fill()
 
     async def _fill(self) -> None:
-        """Takes one step, which may add no rows."""
+        """Reads the next page or the next changes, which may add no rows."""
         await redirection.require_consumer_unblocked(self._tasks)
         if not self._is_open:
             await anyio.lowlevel.checkpoint()  # or a caller that retries would block the event loop for ever

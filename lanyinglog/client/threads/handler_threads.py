@@ -43,7 +43,9 @@ _Inbox = SimpleQueue[_HandlerCall | None]
 
 
 class HandlerThreads:
-    """Starts a thread only if none is idle, so there are as many as calls have ever run at once."""
+    """A pool of threads for handlers. It starts a thread only if none is idle, so there are as many as calls have ever
+    run at once.
+    """
 
     def __init__(self, tasks: TaskGroup) -> None:
         self._tasks = tasks
@@ -95,6 +97,8 @@ class HandlerThreads:
 
 @asynccontextmanager
 async def handler_threads() -> AsyncIterator[HandlerThreads]:
-    """Leaving the block ends the threads, and does not wait for those whose handlers still run."""
+    """Yields a pool of threads for handlers. Leaving the block ends the threads, and does not wait for those whose
+    handlers still run.
+    """
     async with ClientTaskGroup() as tasks:
         yield HandlerThreads(tasks)

@@ -57,7 +57,9 @@ class _LoopSilent(Exception):
 
 
 class _Abandoned(OutcomeUnknown, Unavailable):
-    """A call may still take effect. Writers expect the first class after a timeout, and readers the second."""
+    """The error for a call that was given up, and may still take effect. Writers expect the first class after a
+    timeout, and readers the second.
+    """
 
 
 class LoopThread:
@@ -91,7 +93,9 @@ class LoopThread:
             raise error
 
     def _run(self, backend: str, manager: AbstractAsyncContextManager[Any]) -> None:
-        """The thread. It reports to `_stopped` twice: when the loop has started or failed to, and when it has ended."""
+        """Runs the event loop, as the body of the thread. It reports to `_stopped` twice: when the loop has started or
+        failed to, and when it has ended.
+        """
         try:
             anyio.run(self._serve, manager, backend=backend)
         except BaseException as error:
@@ -129,13 +133,17 @@ class LoopThread:
         return self._wait(_Call(function, args, undo), timeout, must_run)
 
     def call_without_task(self, begin: Begin[T], timeout: Duration | None = None) -> T:
-        """Like `call`, at a fraction of its cost, for work that the loop can finish in a callback."""
+        """Runs ``begin`` in the loop, and waits for its result. It costs a fraction of `call`, for work that the loop
+        can finish in a callback.
+        """
         self.check_open()
         self._check_thread()
         return self._wait(_TasklessCall(begin), timeout)
 
     def call_in_order(self, begin: Begin[T], timeout: Duration | None = None) -> T:
-        """Like `call_without_task`, but ``begin`` follows what was passed to `start`, and may not start tasks."""
+        """Runs ``begin`` in the loop and waits, like `call_without_task`, but after what was passed to `start`. It may
+        not start tasks.
+        """
         self.check_open()
         self._check_thread()
         return self._wait(_OrderedCall(begin), timeout)
@@ -177,7 +185,11 @@ class LoopThread:
         return value  # type: ignore[return-value]  # without an error there is one
 
     def _silence_check(self, timeout: Duration | None, call: object = None) -> Callable[[], None]:
-        """For `wait_for`. It counts waits and not time, so that a pause of the whole process does no harm."""
+        """Returns a check for `wait_for`, which probes the loop, and raises `_LoopSilent` once that has ended or not
+        run for ``timeout``.
+
+        It counts waits and not time, so that a pause of the whole process does no harm.
+        """
         answered, waits = -1, 0
 
         def check() -> None:
@@ -231,7 +243,7 @@ class LoopThread:
             raise BadRequest("on_ack may not call its own client, which waits for on_ack: use another thread")
 
     def make(self, function: Callable[[], T], timeout: Duration | None = None) -> T:
-        """Like `call`, for a synchronous ``function`` that must run in the loop."""
+        """Runs the synchronous ``function`` in the loop, and waits for its result, like `call`."""
 
         async def called() -> T:
             return function()
@@ -265,7 +277,7 @@ class LoopThread:
                     call.outcome.put((_withdrawn(call, "the client is closed"), None))
 
     def _try_soon(self, function: Callable[..., object], *args: object) -> bool:
-        """False if the loop has ended."""
+        """Schedules ``function`` in the loop. Returns False if the loop has ended."""
         try:
             self._soon(function, *args)
         except RuntimeError:

@@ -25,7 +25,9 @@ IDLE_RUNNERS_MAX = 16
 
 
 class Runners:
-    """Any thread may append to ``callbacks``, and then has the loop call `wake`."""
+    """The tasks that run other threads' callbacks in the event loop. Any thread may append to ``callbacks``, and then
+    has the loop call `wake`.
+    """
 
     def __init__(self) -> None:
         self.callbacks: deque[Callback] = deque()

@@ -36,7 +36,10 @@ class BlockingWrapper(Generic[A]):
 
 
 def _read(argument: object, takes_many: bool) -> object:
-    """A lazy iterable, such as a QuerySet, is the caller's code, so it must run in the caller's thread."""
+    """Returns ``argument``, as a list if it is a lazy iterable.
+
+    Such an iterable, like a QuerySet, is the caller's code, so it must run in the caller's thread.
+    """
     if takes_many and isinstance(argument, Iterable):
         is_kept = isinstance(argument, list | tuple | str | bytes | bytearray | Mapping) or is_data_frame(argument)
         return argument if is_kept else list(argument)
