@@ -47,7 +47,8 @@ WORKERS_LISTED_MAX = 1_000
 LETTERS_LISTED_MAX = 5_000
 COUNT_S_MAX = 0.25
 FUTURE_NS_MAX = 60 * 10**9
-"""A seek to a later time is taken for a mistake, such as a wrong zone, which would skip the whole backlog."""
+"""How far in the future the time of a seek may be. A later time is taken for a mistake, such as a wrong zone, which
+would skip the whole backlog."""
 
 
 class GroupAdmin:
@@ -83,7 +84,9 @@ class GroupAdmin:
         await self._count(term, row)
 
     async def _count(self, term: CoordinatorTerm, row: dict[str, Any]) -> None:
-        """Leaves the messages of other topics out of ``behind``."""
+        """Counts ``behind`` of the group's ``row`` again without the messages of other topics, unless it is exact
+        already.
+        """
         if row["behind_exact"]:
             return
         name = row["group"]
@@ -127,7 +130,9 @@ class GroupAdmin:
         return {**await self._change("set", group, changes), "unasked_filters": unasked}
 
     def _check_logs(self, group: str, filters: Sequence[str]) -> None:
-        """New filters must fit this log. A group that was made for one log of several may stay so."""
+        """Raises unless a group's new ``filters`` fit this log. A group that was made for one log of several may stay
+        so.
+        """
         routes = self._reader.routes
         if not set(routes.logs_of(filters)) <= set(routes.logs_of(self._known(group).settings.filters)):
             routes.log_of_group(group, filters)
@@ -236,7 +241,7 @@ class GroupAdmin:
         return row
 
     def _describe_in_full(self, term: CoordinatorTerm, name: str) -> dict[str, Any]:
-        """Like `_describe`, plus the group's options, workers and dead letters."""
+        """Returns the group's row of `_describe`, plus its options, workers and dead letters."""
         row, active = self._describe(term, name), term.active(name)
         members = {} if active is None else active.dispatcher.members
         connections = {} if active is None else active.connections

@@ -16,7 +16,7 @@ from lanyinglog.machine.purge import Purged
 SEARCH_S_MAX = 0.05
 """Time limit of one search through messages of other topics. The next search resumes where this one stopped."""
 LISTING_S_MIN = 0.001
-"""With less time than this, a search would only be cancelled."""
+"""A listing starts no search with less time than this, because it would only be cancelled."""
 LISTING_S_MAX = 0.25
 LISTING_SHARE = 0.25
 """Group listings may search for `LISTING_S_MAX` at a stretch, and then for this fraction of the time.
@@ -26,7 +26,9 @@ A listing of many groups therefore takes at most a third longer, and groups that
 
 
 class _LastSearch(NamedTuple):
-    """The backlog of a group's ``revision`` starts at or after ``seq``. With ``stored_ns`` it starts there."""
+    """Where the last search has ended: the backlog of a group's ``revision`` starts at or after ``seq``. With
+    ``stored_ns`` it starts there.
+    """
 
     revision: int
     seq: int
@@ -35,7 +37,9 @@ class _LastSearch(NamedTuple):
 
 
 class BacklogAge:
-    """Caches the last search of each group, so that a repeated query reads only new messages."""
+    """Finds when each group's oldest unsettled message was stored. It caches the last search of each group, so that a
+    repeated query reads only new messages.
+    """
 
     def __init__(self, reader: LogReader) -> None:
         self._reader = reader
@@ -55,7 +59,9 @@ class BacklogAge:
         self._allowance_s -= trio.current_time() - began
 
     async def search_on(self, name: str) -> None:
-        """Searches as `since` does, for as long as that advances, and the group exists."""
+        """Repeats the search of `since` until it finds the group's oldest unsettled message, for as long as it advances
+        and the group exists.
+        """
         before = None
         while (left := self.at_most(name)) not in (0, before) and await self.since(name) is None:
             before = left
@@ -69,7 +75,9 @@ class BacklogAge:
         return max(0, self._reader.last_seq + 1 - self._start(name, group))
 
     def known(self, name: str) -> int | None:
-        """What `since` has last found, if that message is still the oldest. It reads nothing."""
+        """Returns when the group's oldest unsettled message was stored, if `since` has found it and it is still the
+        oldest. It reads nothing.
+        """
         reader, search = self._reader, self._searches.get(name)
         group = reader.group_table.get(name)
         if group is None or search is None or search.revision != group.revision or search.purged is not reader.purged:

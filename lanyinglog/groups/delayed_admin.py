@@ -23,7 +23,7 @@ from lanyinglog.machine.commands import KIND_CANCEL
 from lanyinglog.machine.delayed import KEY
 
 PAGE_ROWS = 500
-"""A row has a topic of up to 255 bytes, and a page must fit into one frame."""
+"""The most rows in a page. A row has a topic of up to 255 bytes, and a page must fit into one frame."""
 STEP_BYTES = 256 << 10
 ROW_BYTES = 1 << 10
 """A listing yields to other tasks after it has read `STEP_BYTES`. Each batch counts for at least this much."""
@@ -127,7 +127,9 @@ class DelayedAdmin:
         return {"found": await self._cancel(KEY.pack(due, id), within)}
 
     async def _cancel(self, key: bytes, within: Sequence[str] | None) -> bool:
-        """Returns whether the batch was pending. Raises `Forbidden` if it has a topic that is not ``within``."""
+        """Cancels the batch ``key``, and returns whether it was pending. Raises `Forbidden` if it has a topic that is
+        not ``within``.
+        """
         await self._proposer.newest_seq()  # this node now knows every batch that was acknowledged
         runs: Sequence[SkimmedRun] = ()
         if within is not None:
@@ -139,7 +141,7 @@ class DelayedAdmin:
         return (await self._proposer.commit(KIND_CANCEL, key)).timestamp == 1
 
     async def _batch(self, key: bytes) -> bytes:
-        """A batch, or no bytes if it is not pending."""
+        """Returns the delayed batch ``key``, waiting until it is on disk, or no bytes if it is not pending."""
         gives_up_at = trio.current_time() + WRITE_WAIT_S
         while key in self._reader.delayed.sizes:
             batch = self._reader.delayed_batch(key)
@@ -176,7 +178,10 @@ def _user_checksum(key: bytes) -> bytes:
 
 
 def _are_covered(topics: Iterable[str], filters: Sequence[str]) -> bool:
-    """Both may be thousands, for a user in many rooms. So a topic is compared only with filters that begin like it."""
+    """Whether each of ``topics`` matches one of ``filters``.
+
+    Both may be thousands, for a user in many rooms. So a topic is compared only with filters that begin like it.
+    """
     by_start: dict[tuple[str, ...], list[str]] = {}
     for filter in filters:
         start = tuple(takewhile(lambda token: token not in ("*", ">"), filter.split(".")))

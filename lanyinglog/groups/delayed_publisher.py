@@ -49,7 +49,7 @@ _log = structlog.get_logger()
 
 
 async def store_delayed(service: LogService, asked: Delay) -> int:
-    """Commits a delayed batch to the log, and returns when it is due (ns)."""
+    """Commits a delayed batch to the log, and returns its due time (ns)."""
     reader, proposer = service.reader, service.proposer
     parsed = parse_published(asked.batch)
     if parsed.conditions:

@@ -99,7 +99,9 @@ class FateAdmin:
         return dict(first_page(rows, bytes_max=PAGE_BYTES))
 
     async def _without_removed_reason(self, status: JobStatus) -> JobStatus:
-        """A reason may quote a payload that has been purged."""
+        """Returns ``status`` without its failure's details if the message is gone after a purge. A reason may quote a
+        payload that has been purged.
+        """
         if status.reason and self._reader.purged and await self._messages.head(status.seq) is None:
             return replace(status, reason=None, trace=None, failed_at=None)
         return status
@@ -118,13 +120,15 @@ class FateAdmin:
         return StoredMessage(seq, await self._reader.index_of_seq(seq) or 0, key)
 
     def _group_names(self, after: str | None) -> Iterator[str]:
-        """The table may change between two names."""
+        """Yields the names of the groups that follow ``after``, in order. The table may change between two names."""
         while names := names_after(self._reader.group_table, after, _NAMES_AT_ONCE):
             yield from names
             after = names[-1]
 
     async def _fate_in(self, term: CoordinatorTerm, name: str, question: _FateQuestion) -> JobStatus | None:
-        """None if the message does not concern the group."""
+        """Returns the status of the question's message in the group ``name``, or None if the message does not concern
+        the group.
+        """
         group = self._reader.group_table.get(name)
         if group is None:
             return None
@@ -157,7 +161,9 @@ class FateAdmin:
         return await self._with_letter(self._view(term, name).fate_of(message, letters, why_unknown))
 
     def _is_still_retained(self, question: _FateQuestion) -> bool:
-        """A group skips a message that is removed, which may have happened since it was read."""
+        """Whether the log still has the question's message. A group skips a message that is removed, which may have
+        happened since it was read.
+        """
         seq = question.message.seq
         if question.head is None or seq < self._reader.first_seq:
             return False

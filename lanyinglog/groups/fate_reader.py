@@ -29,7 +29,7 @@ SEARCH_S_MAX = 3.0
 FURTHER_SEARCH_S_MAX = 0.3
 """A search that has found a message ends this long after its start. Most keys have fewer than were asked for."""
 _STEP_MESSAGES = 65_536
-"""The most that a run has, so that a step need not cut one."""
+"""The messages of one step of a search. It is the most that a run has, so that a step need not cut one."""
 
 
 class MessageHead(NamedTuple):
@@ -47,7 +47,10 @@ class Match(NamedTuple):
 
 
 class KeySearch(NamedTuple):
-    """See `format.fate.Fates`."""
+    """The matches of a search, how many messages it has examined, and whether it is complete.
+
+    See `format.fate.Fates`.
+    """
 
     matches: list[Match]
     searched: int
@@ -73,7 +76,7 @@ class FateReader:
             self._unfinished = trio.Event()
 
     async def head(self, seq: int) -> MessageHead | None:
-        """None if the message was trimmed or purged, or is malformed."""
+        """Returns message ``seq`` without its payload, or None if it was trimmed or purged, or is malformed."""
         try:
             page = await self._reader.read_into(BoundedPage.of_all(after=seq - 1, last=seq, bytes_max=1))
         except Trimmed:
@@ -81,7 +84,9 @@ class FateReader:
         return await self._head_in(page, seq)
 
     async def letter_head(self, group: str, seq: int) -> MessageHead | None:
-        """`head` for a dead letter. With its topic, the index finds it faster."""
+        """Returns the dead letter ``seq`` of ``group`` without its payload, like `head`. With its topic, the index
+        finds it faster.
+        """
         try:
             page = await self._reader.read(after=seq - 1, filters=(DEAD + group,), messages_max=1, bytes_max=1)
         except Trimmed:
@@ -135,7 +140,9 @@ class FateReader:
         return self._known_after <= max(seq, self._reader.first_seq - 1)
 
     async def index_letters(self, name: str, group: Group, seq: int, deadline: float) -> None:
-        """Reads until `knows_letters`, a full index or ``deadline``. After the deadline, `run` continues."""
+        """Adds older dead letters to the index until `knows_letters`, a full index or ``deadline``. After the deadline,
+        `run` continues.
+        """
         while not self.knows_letters(name, group, seq):
             if self.letter_index.is_full:
                 return
@@ -182,7 +189,7 @@ class FateReader:
         return page
 
     async def _decode(self, item: Item) -> DecodedRun | None:
-        """None for a malformed run, which no worker gets either."""
+        """Decodes the run of ``item``. Returns None for a malformed run, which no worker gets either."""
         await self._budget.spend(4 + item.count // 8)
         try:
             if decoded_size(item.run) <= INLINE_BYTES_MAX:

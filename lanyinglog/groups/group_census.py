@@ -37,13 +37,17 @@ END_USERS = "*users"
 TIME_SHARE = 0.05
 SEARCH_S = 0.25
 WAIT_S_MAX = 0.3
-"""The process of another log has 1 s to answer its node (`process.child_calls`), and must render the result too."""
+"""How long a scrape waits for a new census. The process of another log has 1 s to answer its node
+(`process.child_calls`), and must render the result too."""
 _PAGE = 500
 _POLL_S = 0.01
 
 
 class CensusRow(NamedTuple):
-    """``oldest_s`` is the age of the oldest unsettled message: 0 if there is none, and None if that is not known."""
+    """The numbers of one group, or the sums of several, in a census.
+
+    ``oldest_s`` is the age of the oldest unsettled message: 0 if there is none, and None if that is not known.
+    """
 
     group: str
     counts: GroupCounts
@@ -55,7 +59,7 @@ class CensusRow(NamedTuple):
 
 
 class Census(NamedTuple):
-    """``began`` is a time of trio's clock."""
+    """The rows of one count of all groups, and the number of groups. ``began`` is a time of trio's clock."""
 
     rows: Sequence[CensusRow]
     groups: int
@@ -107,13 +111,16 @@ class GroupCensus:
             self._wanted, self._taken = trio.Event(), trio.Event()
 
     def _pages(self, after: str | None = None) -> Iterator[list[str]]:
-        """The groups' names. Groups may come and go between two pages."""
+        """Yields the groups' names in pages. Groups may come and go between two pages."""
         while names := names_after(self._reader.group_table, after, _PAGE):
             yield names
             after = names[-1]
 
     async def _search_ages(self, term: CoordinatorTerm) -> dict[str, float]:
-        """The ages that it has found. Those of busy groups are only known now: their messages are soon settled."""
+        """Searches the ages of backlogs for a limited time, and returns those that it has found, by group.
+
+        Those of busy groups are only known now: their messages are soon settled.
+        """
         ages = {}
         with trio.move_on_after(max(SEARCH_S, self._count_s)):  # subscribers may keep all disk readers busy
             for names in self._pages(self._searched):
@@ -187,7 +194,9 @@ def _age_s(stored_ns: int) -> float:
 
 
 def _urgency(row: CensusRow) -> tuple[bool, float, bool, str]:
-    """Ages count in minutes, so that healthy groups keep their series from one scrape to the next."""
+    """Returns a sort key that puts first the groups that need attention. Ages count in minutes, so that healthy groups
+    keep their series from one scrape to the next.
+    """
     counts = row.counts
     return (
         not (counts.letters or counts.missed or row.stuck),

@@ -53,7 +53,7 @@ class _SearchPage:
         return len(self.patterns) >= SEARCH_PATTERNS_MAX
 
     async def examine(self, letter: Item, budget: WorkBudget) -> None:
-        """Each dead letter is a run of its own."""
+        """Adds the dead letter to the page if it matches. Each dead letter is a run of its own."""
         size = decoded_size(letter.run)
         await budget.spend(8 + size // 32)
         if size <= INLINE_BYTES_MAX:
@@ -145,7 +145,10 @@ class LetterAdmin:
         return await self._change("drop", group, seqs)
 
     async def _change(self, verb: str, name: str, seqs: Sequence[int]) -> dict[str, Any]:
-        """Commits a command for each range. If they would split too many ranges, it commits none: `BadRequest`."""
+        """Redrives or drops (``verb``) the pending dead letters among ``seqs``, and returns how many are ``left``.
+
+        It commits a command for each range. If they would split too many ranges, it commits none: `BadRequest`.
+        """
         async with self._changing:
             term = await self._coordinator.term()
             await term.budget.spend(4 * len(seqs))

@@ -133,7 +133,9 @@ class OwnerAdmin:
         return len(keys)
 
     async def _disown(self, table: str, rows: Sequence[Row]) -> None:
-        """Raises `Conflict` if one of the ``rows`` has changed, or this could bring back a member who was removed."""
+        """Writes ``rows`` again without an owner. Raises `Conflict` if one of them has changed, or this could bring
+        back a member who was removed.
+        """
         values, keys = [row.value for row in rows], [row.key.encode() for row in rows]
         run = encode_in_parts(table_topic(table), values, keys, [row.headers for row in rows])
         await self._write(run, encode_conditions([Condition(table, row.key, row.seq) for row in rows]))

@@ -103,7 +103,10 @@ class AliasMap:
         return self._objects[id(schema)]
 
     def may_have_unread_keys(self, payload: bytes) -> bool:
-        """A quick test that saves parsing the payload."""
+        """Whether ``payload`` may have a field under a key that is not read.
+
+        This quick test saves parsing the payload.
+        """
         return any(term in payload for term in self._search_terms)
 
     def fields_named_in(self, payload: bytes) -> set[AliasedField]:
@@ -125,7 +128,9 @@ class AliasMap:
         return keys is not None and any(field.unread_keys for field in keys.fields)
 
     def _collect(self) -> None:
-        """Each part is visited with the schema of its class, which has the settings."""
+        """Collects the definitions, and the keys of all objects in the schema. Each part is visited with the schema of
+        its class, which has the settings.
+        """
         pending: list[tuple[Schema, Schema]] = [(self.schema, {})]
         while pending:
             schema, owner = pending.pop()
@@ -226,7 +231,7 @@ def _read_paths(name: str, field: Schema, config: Schema) -> list[KeyPath]:
 
 
 def alias_paths(alias: Any) -> list[KeyPath]:
-    """A validation alias or a discriminator is a key, a path, or a list of paths."""
+    """Returns the paths of a validation alias or a discriminator, which is a key, a path, or a list of paths."""
     if alias is None:
         return []
     if isinstance(alias, str):
@@ -243,7 +248,9 @@ def _is_required(field: Schema, fields: Schema) -> bool:
 
 
 def _search_terms(key: str) -> set[bytes]:
-    """JSON that has ``key`` contains one of these: the key itself, or the escape of one of its characters."""
+    """Returns byte strings of which any JSON that has ``key`` contains one: the key itself, or the escape of one of its
+    characters.
+    """
     terms = {json.dumps(key, ensure_ascii=False).encode()}
     for character in re.findall(r"[^A-Za-z0-9_-]", key):
         first_unit = character.encode("utf-16-be")[:2].hex()

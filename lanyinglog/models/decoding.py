@@ -32,7 +32,7 @@ _REMEDY = "add that key to its validation_alias, with AliasChoices"
 
 
 def decode_model(payload: bytes, kind: Any) -> Any:
-    """Raises `ValueError` unless ``payload`` is a valid ``kind``."""
+    """Returns ``payload`` as a ``kind``. Raises `ValueError` unless it is a valid one."""
     is_text_enum = isinstance(kind, type) and issubclass(kind, Enum) and issubclass(kind, str)
     if is_text_enum and not payload.startswith(b'"'):  # as a payload it is text, which has no quotes
         return kind(payload.decode())
@@ -51,7 +51,10 @@ def _decoder_of(kind: Any) -> Decode:
 
 @lru_cache(maxsize=TYPES_MAX)
 def _cached_decoder(kind: Any, version: object) -> Decode:
-    """``version`` tells equal types apart: the order of a union decides a tie, and `model_rebuild` changes a model."""
+    """Returns the cached decoder of ``kind``.
+
+    ``version`` tells equal types apart: the order of a union decides a tie, and `model_rebuild` changes a model.
+    """
     return _new_decoder(kind)
 
 
@@ -99,7 +102,9 @@ def _msgspec_supports(kind: Any) -> bool:
 
 
 def _dataclass_delegate(kind: Any) -> Delegate | None:
-    """`None` unless ``kind`` is a pydantic dataclass, or a generic one with arguments, that needs pydantic."""
+    """Returns a delegate that reads ``kind`` if it is a pydantic dataclass, or a generic one with arguments, that needs
+    pydantic. Otherwise it returns `None`.
+    """
     dataclass = get_origin(kind) or kind
     if not (is_pydantic(dataclass) and is_dataclass(dataclass)):
         return None
@@ -115,7 +120,9 @@ def _dataclass_delegate(kind: Any) -> Delegate | None:
 
 
 def _discriminator_delegate(kind: Any) -> Delegate | None:
-    """`None` unless ``kind`` is a union with a discriminator of pydantic's, which then selects the member."""
+    """Returns a delegate that reads ``kind`` if it is a union with a discriminator of pydantic's, which then selects
+    the member. Otherwise it returns `None`.
+    """
     if get_origin(kind) is not Annotated:
         return None
     union, *notes = get_args(kind)
@@ -177,7 +184,9 @@ def _decode_by_shape(decode_container: Decode, decode_scalar: Decode, payload: b
 
 
 def _decode_first(members: Sequence[Decode], payload: bytes) -> Any:
-    """For a union that msgspec supports, in which at most one member can read a container."""
+    """Returns the result of the first of ``members`` that can read ``payload``. It is for a union that msgspec
+    supports, in which at most one member can read a container.
+    """
     problems = []
     for decode in members:
         try:
@@ -226,7 +235,9 @@ def _validate_renamed(validate: Decode, payload: bytes, renamed: Renamed) -> Any
 
 
 def _comes_from_validator(refusal: ValueError) -> bool:
-    """False if only pydantic's own checks of keys, types and constraints have failed."""
+    """Whether a validator of the application has caused ``refusal``. False if only pydantic's own checks of keys, types
+    and constraints have failed.
+    """
     core = pydantic_core()
     if not isinstance(refusal, core.ValidationError):
         return True
@@ -265,7 +276,7 @@ def _decode_union(members: Sequence[Decode], payload: bytes) -> Any:
 
 
 def _count_shared(written: object, document: object) -> int:
-    """The keys that both have, at any depth, less each null that has become a default."""
+    """Counts the keys that both have, at any depth, less each null that has become a default."""
     if document is None and written is not None:
         return -1
     if isinstance(written, dict) and isinstance(document, dict):
@@ -276,7 +287,9 @@ def _count_shared(written: object, document: object) -> int:
 
 
 def _as_written(value: object) -> Any:
-    """As in a publish, each item of a list or a dict is written by its own library."""
+    """Returns ``value`` as the JSON document that a publish would write. As in a publish, each item of a list or a dict
+    is written by its own library.
+    """
     if isinstance(value, list | tuple):
         return [_as_written(item) for item in value]
     if isinstance(value, dict):

@@ -28,7 +28,7 @@ _CONSTANT_FACTORIES = (bool, bytes, dict, float, frozenset, int, list, set, str,
 
 class _Written(NamedTuple):
     as_python: object
-    """It shows which arrays are sets."""
+    """The default as Python objects, which show which arrays are sets."""
     as_json: object
     survives_validation: bool
 
@@ -86,7 +86,7 @@ class Default:
 
     @cached_property
     def _validator(self) -> Any:
-        """It checks the field's type without its `after` validators, and is `None` if any other validator remains."""
+        """A validator of the field's type without its `after` validators, or `None` if any other validator remains."""
         schema = self._schema["schema"]
         while schema["type"] == "function-after" and runs_validator(schema):
             schema = schema["schema"]
@@ -100,7 +100,9 @@ class Default:
 
     @cached_property
     def _is_null_for_default(self) -> bool:
-        """Go writes null for an empty list."""
+        """Whether a stored null stands for the default, because the field allows no `None` and has no serializer. Go
+        writes null for an empty list.
+        """
         return not self._has_serializer and not allows_none(self._schema, self._definitions)
 
     @cached_property
@@ -113,7 +115,7 @@ class Default:
 
     @cached_property
     def _written(self) -> _Written | None:
-        """`None` if only the application's code knows how the default is published."""
+        """The default as it is published, or `None` if only the application's code knows that."""
         if self._has_serializer or self._schema.get("default_factory_takes_data"):
             return None
         is_validated = self._schema.get("validate_default", self._config.get("validate_default"))
@@ -122,7 +124,10 @@ class Default:
         return self._write_sample()
 
     def _write_sample(self) -> _Written | None:
-        """One result of a factory shows whether it gives what the field's type reads."""
+        """Returns the default, or one result of its factory, as it is written, or `None` if that fails.
+
+        One result of a factory shows whether it gives what the field's type reads.
+        """
         with suppress(Exception):  # a factory may need the publisher's environment, and a default may be any object
             if self._factory is None:
                 return self._write(self._schema["default"])

@@ -38,7 +38,10 @@ def delegate_to(decode: Decode) -> Delegate:
 
 
 def decoder_with_delegates(kind: Any, decode_other: DecodeHook) -> Decode:
-    """``decode_other`` reads the other types that msgspec lacks. Raises `TypeError` if msgspec can't read ``kind``."""
+    """Returns a decoder of ``kind`` that gives each delegate the stored bytes of its part.
+
+    ``decode_other`` reads the other types that msgspec lacks. Raises `TypeError` if msgspec can't read ``kind``.
+    """
     decoder = msgspec.json.Decoder(kind, dec_hook=partial(_decode_custom_type, decode_other))
     return partial(_decode_quoted, decoder.decode, inspect.type_info(kind))
 
@@ -83,7 +86,9 @@ def _flatten(kind: inspect.Type) -> list[inspect.Type]:
 
 
 def _type_at_index(members: list[inspect.Type], index: int) -> inspect.Type | None:
-    """msgspec allows a union only one member that reads an array."""
+    """Returns the type of an array's item at ``index``, if one of ``members`` has one. msgspec allows a union only one
+    member that reads an array.
+    """
     for member in members:
         if isinstance(member, inspect.CollectionType):
             return member.item_type
@@ -95,7 +100,9 @@ def _type_at_index(members: list[inspect.Type], index: int) -> inspect.Type | No
 
 
 def _type_at_key(members: list[inspect.Type], key: str) -> inspect.Type | None:
-    """msgspec allows a union only one member that reads an object."""
+    """Returns the type of an object's value at ``key``, if one of ``members`` has one. msgspec allows a union only one
+    member that reads an object.
+    """
     for member in members:
         if isinstance(member, inspect.DictType | inspect.FrozenDictType):
             return member.value_type

@@ -13,7 +13,7 @@ ABSENT = object()
 
 
 class _StoredFloat(float):
-    """A `Decimal` can have more digits than a float."""
+    """A float that keeps its stored text, because a `Decimal` can have more digits than a float."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -28,7 +28,7 @@ def write(document: object) -> bytes:
 
 
 def value_at(value: Any, path: KeyPath) -> Any:
-    """`ABSENT` if ``value`` has nothing there."""
+    """Returns what ``value`` has at ``path``, or `ABSENT` if it has nothing there."""
     for step in path:
         if not isinstance(value, dict | list):
             return ABSENT
@@ -47,7 +47,9 @@ def with_values(container: dict[str, Any], values: dict[KeyPath, Any]) -> dict[s
 
 
 def _with_forward_indexes(values: dict[KeyPath, Any]) -> Iterator[tuple[KeyPath, Any]]:
-    """Places what is read from the end of a new list behind what is read from its start."""
+    """Yields each path and value, with negative indexes made positive. That places what is read from the end of a new
+    list behind what is read from its start.
+    """
     for path, value in values.items():
         steps = list(path)
         for depth, step in enumerate(path):

@@ -33,7 +33,10 @@ Model = _Dataclass | _PydanticModel | Enum | msgspec.Struct
 
 
 def is_model(value: object) -> bool:
-    """Our own types are none: a row or an `Ack` in place of a payload is a mistake."""
+    """Whether ``value`` is an application's dataclass, Enum or model.
+
+    Our own types are none: a row or an `Ack` in place of a payload is a mistake.
+    """
     kind = type(value)
     if kind.__module__.startswith("lanyinglog."):
         return False

@@ -40,7 +40,7 @@ from lanyinglog.models.unions import MemberSearch, tagged_member
 
 class Renamed(NamedTuple):
     payload: bytes
-    """The given object itself, if no value moves."""
+    """The renamed payload. It is the given object itself, if no value moves."""
     unread_fields: set[AliasedField]
     """The fields whose values stay under keys that are not read."""
 

@@ -22,7 +22,8 @@ _TIMES = ("date", "datetime", "time", "timedelta")
 _SCALARS = (*_NUMBERS, *_TIMES, "bool", "bytes", "json", "multi-host-url", "none", "str", "url", "uuid")
 _VALIDATORS = ("function-before", "function-after", "function-wrap", "function-plain")
 _OWN_TYPES_MODULES = ("pydantic.networks", "pydantic._internal._generate_schema", "pydantic._internal._validators")
-"""These read types such as URLs and paths. pydantic's other modules also wrap the application's validators."""
+"""The modules whose validators only read pydantic's own types, such as URLs and paths. Its other modules also wrap the
+application's validators."""
 
 
 def values_of(constants: list[object]) -> list[object]:
@@ -178,5 +179,5 @@ def standalone(part: Schema, definitions: Definitions) -> Schema:
 
 
 def pydantic_core() -> Any:
-    """A program that has pydantic's types has loaded this module."""
+    """Returns the module ``pydantic_core`` without importing it. A program that has pydantic's types has loaded it."""
     return sys.modules["pydantic_core"]

@@ -43,7 +43,7 @@ class MemberSearch:
     """Compares the values of one document with the members of unions."""
 
     def __init__(self, aliases: AliasMap, *, is_cautious: bool) -> None:
-        """``is_cautious`` also counts the members whose validator may let them read any value."""
+        """Prepares the search. ``is_cautious`` also counts the members whose validator may let them read any value."""
         self._aliases = aliases
         self._is_cautious = is_cautious
         self._unknown_keys = _KeyCount(aliases, finds_unread_keys=True).unknown_keys

@@ -15,7 +15,7 @@ from lanyinglog.machine.groups import Group
 FAILED_JOBS = 10
 LASTING_S = 60
 GROUPS_MAX = 10_000
-"""Beyond this, the group whose last failure is oldest is forgotten."""
+"""The most groups whose failures are counted. Beyond this, the group whose last failure is oldest is forgotten."""
 
 
 @dataclass(slots=True)

@@ -24,7 +24,7 @@ from lanyinglog.machine.letter_index import IndexedLetter, Redriven
 
 @dataclass(frozen=True, slots=True)
 class StoredMessage:
-    """What matters of a message here. ``index`` is that of its entry, or 0 if that is unknown."""
+    """The seq and key of a message whose fate is wanted. ``index`` is that of its entry, or 0 if that is unknown."""
 
     seq: int
     index: int = 0
@@ -46,7 +46,10 @@ class GroupView:
     wall_ns: int
 
     def fate_of(self, message: StoredMessage, letters: Sequence[IndexedLetter], why_unknown: str | None) -> JobStatus:
-        """``letters`` are the message's, the oldest first. ``why_unknown`` is given if it may have others."""
+        """Returns the status of ``message`` in this group.
+
+        ``letters`` are its dead letters, the oldest first. ``why_unknown`` is given if it may have others.
+        """
         if letters:
             return self._with_letters(message, letters)
         if self.group.is_open(message.seq):

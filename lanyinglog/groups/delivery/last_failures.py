@@ -33,7 +33,9 @@ class LastFailures:
             self._failures.popitem(last=False)
 
     def of(self, name: str, group: Group, seq: int) -> LastFailure | None:
-        """None if the message is not among the group's failed ones, or if this leader does not know why."""
+        """Returns the last failure of message ``seq``. None if it is not among the group's failed ones, or if this
+        leader does not know why.
+        """
         if not group.failed.count_of(seq):
             return None
         return self._failures.get((name, seq))

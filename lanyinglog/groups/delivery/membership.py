@@ -22,17 +22,17 @@ from lanyinglog.groups.delivery.state import DeliveryState
 from lanyinglog.wire.groups import AckKind, AckRange
 
 ALIVE_SHARE = 2 / 3
-"""A live worker extends its prefetched messages every third of the ack timeout.
-
-So if it sent a frame in this last fraction of a message's timeout without extending it, the application let the message
-expire.
-"""
+"""The last fraction of an ack timeout in which a frame shows that a member was alive. A live worker extends its
+prefetched messages every third of the timeout. So if it sent a frame in that time without extending a message, the
+application let the message expire."""
 _DIED = AckRange(AckKind.FAIL, 0, 0, None, "its worker died")
 _LEFT = AckRange(AckKind.FAIL, 0, 0, None, "its worker left without saying how it ended")
 
 
 class GroupMembership:
-    """A member may be disconnected for ``absent_s`` before it loses its messages."""
+    """Lets members join and leave one group, and runs their timers. A member may be disconnected for ``absent_s``
+    before it loses its messages.
+    """
 
     def __init__(self, state: DeliveryState, reading: Reading, acknowledgements: GroupAcks, absent_s: float) -> None:
         self._state = state

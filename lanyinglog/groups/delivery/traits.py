@@ -23,7 +23,7 @@ class GroupTraits:
 
 ORDINARY = GroupTraits()
 TraitsOf = Callable[[str, GroupSettings], GroupTraits]
-"""Takes a group's name and settings."""
+"""Returns a group's traits, given its name and settings."""
 
 
 def ordinary(name: str, settings: GroupSettings) -> GroupTraits:
