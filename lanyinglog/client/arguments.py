@@ -26,11 +26,11 @@ def parse_servers(servers: ServerNames) -> list[Address]:
         raise ConfigError(f"servers must be a string like '127.0.0.1:{CLIENT_PORT}', or a list, not {servers!r}")
     is_pair = isinstance(servers, tuple) and len(servers) == 2 and isinstance(servers[1], int)
     addresses: list[Address] = []
-    for one in [servers] if is_pair or isinstance(servers, str) else servers:
-        if isinstance(one, str):
-            addresses += parse_addresses("servers", one, default_port=CLIENT_PORT)
+    for server in [servers] if is_pair or isinstance(servers, str) else servers:
+        if isinstance(server, str):
+            addresses += parse_addresses("servers", server, default_port=CLIENT_PORT)
         else:
-            addresses.append(parse_address("servers", one))
+            addresses.append(parse_address("servers", server))
     if not 1 <= len(addresses) <= SERVERS_MAX:
         raise BadRequest(f"a client needs 1 to {SERVERS_MAX} servers, not {len(addresses)}")
     return addresses

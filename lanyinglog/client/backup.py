@@ -49,7 +49,7 @@ async def choose_source(servers: Servers, *, node: str | None, timeout: float) -
     statuses = [status for status, _ in answers]
     if all(status.get("edge") for status in statuses):
         raise ConfigError(f"{statuses[0]['node']} is an edge, which stores nothing: give a node's address in --server")
-    wanted = [one for one in answers if node in (None, one[0]["node"])]
+    wanted = [answer for answer in answers if node in (None, answer[0]["node"])]
     if not wanted:
         if any(node in status.get("peers", ()) for status in statuses):
             silent = Unavailable(f"{node} does not answer")
@@ -64,11 +64,11 @@ async def choose_source(servers: Servers, *, node: str | None, timeout: float) -
         raise old
     best, address = max(
         able,
-        key=lambda one: (
-            not one[0].get("damaged"),
-            not one[0].get("catch_up") and one[0].get("leader") is not None,
-            one[0]["role"] == "follower",
-            one[0].get("commit", 0),
+        key=lambda answer: (
+            not answer[0].get("damaged"),
+            not answer[0].get("catch_up") and answer[0].get("leader") is not None,
+            answer[0]["role"] == "follower",
+            answer[0].get("commit", 0),
         ),
     )
     commit = max(status.get("commit", 0) for status in statuses)

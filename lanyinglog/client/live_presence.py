@@ -75,7 +75,7 @@ class PresenceState:
     def take_changes(self) -> list[PresenceChange]:
         changes = []
         if self.users is not None:
-            changes = [PresenceChange(one, one in self.users, self.count) for one in sorted(self.users ^ self._told)]
+            changes = [PresenceChange(user, user in self.users, self.count) for user in sorted(self.users ^ self._told)]
             self._told = self.users
         if not changes and self.count != self._told_count:
             changes = [PresenceChange(None, self.count > self._told_count, self.count)]

@@ -37,7 +37,9 @@ async def readers_of(servers: Servers, filters: Filters, *, timeout: float) -> R
     healths = {address: status.get("health") or {} for status, (address, _) in nodes}
     # Every edge reports to every node. The node that knows the most has not just restarted.
     edges = {address: health["edges"] for address, health in healths.items() if health.get("edges")}
-    processes = [one for health in healths.values() for one in health.get("logs", ()) if one["state"] == "running"]
+    processes = [
+        process for health in healths.values() for process in health.get("logs", ()) if process["state"] == "running"
+    ]
     others = await gather(
         partial(_at_edges, servers, sorted(edges, key=edges.__getitem__, reverse=True), filters, timeout),
         *(partial(_at_log, servers, log, processes, filters[log], timeout) for log in filters.keys() - {MAIN}),
@@ -50,15 +52,17 @@ async def _at_node(filters: Filters, servers: Servers, conn: Channel) -> tuple[A
         return conn.address, await _ask(servers, conn, filters, at_edges=False)
     except (BadRequest, UnsupportedVersion):  # a node of an earlier release
         rows, asked = (await ask_node(servers, conn, "clients"))["rows"], filters.get(MAIN, ())
-        found = ((one, row) for one in asked for row in rows if any(covers(own, one) for own in row["filters"]))
-        return conn.address, Counter((one, row.get("user") or "") for one, row in found)
+        found = (
+            (filter, row) for filter in asked for row in rows if any(covers(own, filter) for own in row["filters"])
+        )
+        return conn.address, Counter((filter, row.get("user") or "") for filter, row in found)
 
 
 async def _at_log(
     main: Servers, log: str, processes: Sequence[Mapping[str, Any]], filters: Sequence[str], timeout: float
 ) -> Readers:
     """The clients that are connected to the processes of ``log`` itself."""
-    addresses = [parse_address("client", one["client"]) for one in processes if one["log"] == log]
+    addresses = [parse_address("client", process["client"]) for process in processes if process["log"] == log]
     servers = Servers(addresses, log=log, timing=main.timing, tls=main.tls)
     with suppress(Unavailable):
         answers, _ = await ask_each(servers, partial(_at_node, {log: filters}), timeout)
@@ -79,7 +83,7 @@ async def _at_edges(servers: Servers, nodes: Sequence[Address], filters: Filters
 
 async def _ask(servers: Servers, conn: Channel, filters: Filters, *, at_edges: bool) -> Readers:
     found: Readers = Counter()
-    for log, first in ((one, at) for one in filters for at in range(0, len(filters[one]), FILTERS_ASKED_MAX)):
+    for log, first in ((name, at) for name in filters for at in range(0, len(filters[name]), FILTERS_ASKED_MAX)):
         some = list(filters[log][first : first + FILTERS_ASKED_MAX])
         ask_page = partial(ask_node, servers, conn, "present", filters=some, log=log, at_edges=at_edges)
         after, more = None, True

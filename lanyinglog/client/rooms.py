@@ -97,30 +97,38 @@ class Rooms:
             {user: role for user, role in held.items() if user not in wanted},
         )
         if not dry_run:
-            steps = [rooms.addition(room, *one) for one in (change.added | change.changed).items()]
+            steps = [rooms.addition(room, *member) for member in (change.added | change.changed).items()]
             steps += [rooms.removal(room, user) for user in change.removed]
             for at in range(0, len(steps), MEMBERSHIPS_AT_ONCE_MAX):
                 part = steps[at : at + MEMBERSHIPS_AT_ONCE_MAX]
-                await self._context.publish([one for step in part for one in step], (), timeout)
+                await self._context.publish([row_change for step in part for row_change in step], (), timeout)
         return change
 
     async def add_many(self, memberships: Iterable[tuple[str, str, str]], *, timeout: Duration | None = None) -> None:
         """Adds each ``(room, user, role)``, as `add` does. ``timeout`` applies to each 1,000."""
         for part in await _checked_parts(memberships, ("room", "user", "role")):
-            await self._context.publish([change for one in part for change in rooms.addition(*one)], (), timeout)
+            await self._context.publish(
+                [change for membership in part for change in rooms.addition(*membership)], (), timeout
+            )
 
     async def remove_many(self, memberships: Iterable[tuple[str, str]], *, timeout: Duration | None = None) -> None:
         """Removes each ``(room, user)``, as `remove` does. ``timeout`` applies to each 1,000."""
         for part in await _checked_parts(memberships, ("room", "user")):
-            await self._context.publish([change for one in part for change in rooms.removal(*one)], (), timeout)
+            await self._context.publish(
+                [change for membership in part for change in rooms.removal(*membership)], (), timeout
+            )
 
     async def members(self, room: str, *, timeout: Duration | None = None) -> dict[str, str]:
         """The role of each member of ``room``, by user. It is empty for a plain member."""
-        return {one.user: one.role async for one in self._scan(rooms.room_prefix(rooms.check_room(room)), timeout)}
+        return {
+            member.user: member.role async for member in self._scan(rooms.room_prefix(rooms.check_room(room)), timeout)
+        }
 
     async def of(self, user: str, *, timeout: Duration | None = None) -> dict[str, str]:
         """The role of ``user`` in each of the user's rooms, by room."""
-        return {one.room: one.role async for one in self._scan(rooms.user_prefix(rooms.check_user(user)), timeout)}
+        return {
+            member.room: member.role async for member in self._scan(rooms.user_prefix(rooms.check_user(user)), timeout)
+        }
 
     def watch(
         self,
@@ -191,16 +199,16 @@ async def _checked_parts(
 ) -> list[list[tuple[str, ...]]]:
     """Validates ``memberships``, and returns them in lists that each fit into a batch."""
     parts: list[list[tuple[str, ...]]] = []
-    for number, one in enumerate(memberships):
-        if not isinstance(one, tuple | list) or len(one) != len(fields):
-            raise TypeError(f"a membership must be ({', '.join(fields)}), not {one!r:.99}")
-        for check, name in zip((rooms.check_room, rooms.check_user, rooms.check_role), one, strict=False):
+    for number, membership in enumerate(memberships):
+        if not isinstance(membership, tuple | list) or len(membership) != len(fields):
+            raise TypeError(f"a membership must be ({', '.join(fields)}), not {membership!r:.99}")
+        for check, name in zip((rooms.check_room, rooms.check_user, rooms.check_role), membership, strict=False):
             check(name)
         if number % MEMBERSHIPS_AT_ONCE_MAX == 0:
             if parts:  # a million take seconds. The first part must not wait, or it would lose its place in call order
                 await anyio.lowlevel.checkpoint()
             parts.append([])
-        parts[-1].append(one)
+        parts[-1].append(membership)
     return parts
 
 

@@ -78,11 +78,11 @@ def process_span(message: Traceable, *more: Traceable) -> AbstractContextManager
     from opentelemetry import context, propagate, trace
 
     messages: Sequence[Traceable] = (message, *more)
-    contexts = [propagate.extract(one.headers, context.Context()) for one in messages]
-    senders = [trace.get_current_span(one).get_span_context() for one in contexts]
-    links = [trace.Link(one) for one in senders if one.is_valid]
+    contexts = [propagate.extract(linked.headers, context.Context()) for linked in messages]
+    senders = [trace.get_current_span(extracted).get_span_context() for extracted in contexts]
+    links = [trace.Link(sender) for sender in senders if sender.is_valid]
     if more:
-        topic = message.topic if all(one.topic == message.topic for one in more) else None
+        topic = message.topic if all(further.topic == message.topic for further in more) else None
         return _with_error_type(_span("process", topic, {"batch.message_count": len(messages)}, links=links))
     parent = contexts[0] if links else context.get_current()
     return _continued(parent, lambda: _span("process", message.topic, {"message.id": str(message.seq)}, links=links))

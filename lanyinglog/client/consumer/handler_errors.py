@@ -53,12 +53,12 @@ def cause_of(error: BaseException) -> Cause:
 
 def is_contained(failure: BaseException) -> bool:
     """Whether ``failure`` may be suppressed. Exceptions such as `SystemExit` must propagate."""
-    return all(isinstance(one, Exception) or _is_cancellation(one) for one in _leaves(failure))
+    return all(isinstance(leaf, Exception) or _is_cancellation(leaf) for leaf in _leaves(failure))
 
 
 def is_interrupt(error: BaseException) -> bool:
     """Whether ``error`` is or contains a `KeyboardInterrupt`."""
-    return any(isinstance(one, KeyboardInterrupt) for one in _leaves(error))
+    return any(isinstance(leaf, KeyboardInterrupt) for leaf in _leaves(error))
 
 
 def describe(error: BaseException) -> str:
@@ -93,8 +93,8 @@ def _frame_line(frame: FrameType, line: int) -> str:
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:
     if isinstance(error, BaseExceptionGroup):
-        for one in error.exceptions:
-            yield from _leaves(one)
+        for inner in error.exceptions:
+            yield from _leaves(inner)
     else:
         yield error
 
@@ -133,7 +133,7 @@ def _is_from_signal(error: BaseException) -> bool:
         if dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] != "RAISE_VARARGS":
             return True
     installed = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
-    frames = [one.tb_frame for one in traces]
+    frames = [entry.tb_frame for entry in traces]
     return any(inner.f_code in installed or _was_given(inner, outer) for outer, inner in pairwise(frames))
 
 

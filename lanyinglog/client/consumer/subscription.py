@@ -362,7 +362,7 @@ class Subscription(AsyncWithOnly):
         routes = self._logs.routes
         wanted = self._selection.logs(routes)
         if not self._selection.is_bounded and not self._closed and not self._tasks.cancel_scope.cancel_called:
-            for log in [one for one in wanted if one not in self._sources]:
+            for log in [name for name in wanted if name not in self._sources]:
                 self._start_fetching(self._add(self._selection.later_cursor(log), routes))
 
     def _start_fetching(self, source: _LogSource) -> None:

@@ -43,7 +43,7 @@ async def fan_out(
         while not errors:
             progress, now = anyio.Event(), anyio.current_time()
             deadline = min(deadline, now + grace_s) if is_enough() else math.inf
-            address = next((one for one in addresses if one not in has_ended), None)
+            address = next((candidate for candidate in addresses if candidate not in has_ended), None)
             if deadline <= now or (address is None and all(has_ended.values())):
                 break
             wake_at = deadline

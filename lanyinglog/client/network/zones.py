@@ -40,7 +40,10 @@ class Zones(Generic[T]):
         """Sorts the servers by failure rank (`node_table.FailedServers`), then own zone, then ``given``, then
         randomly.
         """
-        order = {one: (rank, self.is_remote(one), one not in given, random.random()) for one, rank in ranks.items()}
+        order = {
+            server: (rank, self.is_remote(server), server not in given, random.random())
+            for server, rank in ranks.items()
+        }
         return sorted(order, key=order.__getitem__)
 
     def warn_if_unknown(self) -> None:

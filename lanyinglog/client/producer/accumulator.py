@@ -134,14 +134,14 @@ class Accumulator:
     def _undo(self, call: PublishCall) -> None:
         """Rolls back an interrupted `add` by rebuilding the queue from all other calls."""
         drafts = dict.fromkeys([*self._closed, self._open])
-        others = [one for draft in drafts if draft for one in draft.calls if one.pending is not call.pending]
+        others = [queued for draft in drafts if draft for queued in draft.calls if queued.pending is not call.pending]
         self._closed.clear()
         self._open = call.pending.queued = None
         self.messages = self.bytes = 0
-        for one in others:
-            one.pending.queued = None
-        for one in others:
-            self._put(one)
+        for other_call in others:
+            other_call.pending.queued = None
+        for other_call in others:
+            self._put(other_call)
 
     def _close(self) -> None:
         if self._open is not None:
@@ -186,10 +186,10 @@ class Accumulator:
         except BadBatch:
             first, *rest = draft.cut(limits)
             with self._lock:
-                for one in reversed(rest):
-                    self._closed[one] = None
-                    self._closed.move_to_end(one, last=False)
-                    self._uncount(-one.count, -one.bytes)
+                for remainder in reversed(rest):
+                    self._closed[remainder] = None
+                    self._closed.move_to_end(remainder, last=False)
+                    self._uncount(-remainder.count, -remainder.bytes)
             batch = encode(list(first.calls))  # the pipeline rejects a single oversized message
             draft = first
         for source in {segment.source for segment in batch.segments}:
@@ -240,7 +240,7 @@ class Accumulator:
     def extract(self, is_wanted: Callable[[PublishCall], bool]) -> list[PublishCall]:
         """Removes and returns the calls that are wanted, in order. All parts of a call must get the same answer."""
         with self._lock:
-            found = [(one, draft) for draft in self._drafts() for one in draft.calls if is_wanted(one)]
+            found = [(call, draft) for draft in self._drafts() for call in draft.calls if is_wanted(call)]
             for call, draft in found:
                 self._drop(call, draft)
                 call.pending.queued = None

@@ -97,8 +97,12 @@ class Pipeline:
 
     def holds(self, source: Source, before: float = math.inf) -> bool:
         """Whether one of the first ``before`` messages of ``source`` is outstanding here."""
-        segments = (one for batch in self._sequencer.batches for one in batch.segments if one.source is source)
-        return any(one.waiters[0][0].number < before for one in segments) or self._accumulator.holds(source, before)
+        segments = (
+            segment for batch in self._sequencer.batches for segment in batch.segments if segment.source is source
+        )
+        return any(segment.waiters[0][0].number < before for segment in segments) or self._accumulator.holds(
+            source, before
+        )
 
     def withdraw(self, pending: Pending) -> int:
         """Drops the messages of an abandoned ``pending`` that can't have been stored, and returns their number."""

@@ -277,7 +277,7 @@ class Publisher(Source, AsyncWithOnly):
     @property
     def is_full(self) -> bool:
         """Whether a send buffer is full."""
-        return any(one.queued_bytes >= self.options.buffer_bytes for one in list(self._router.pipelines.values()))
+        return any(sender.queued_bytes >= self.options.buffer_bytes for sender in list(self._router.pipelines.values()))
 
     async def flush(self) -> None:
         """Waits until everything sent so far is acknowledged. Raises the failure that stopped the publisher.
@@ -295,7 +295,9 @@ class Publisher(Source, AsyncWithOnly):
     def _is_behind(self, sent: int) -> bool:
         """Whether one of the first ``sent`` messages is outstanding, although as many later ones were settled."""
         senders = self._router.pipelines.values()
-        return len(senders) > 1 and self._settled < self._expected and any(one.holds(self, sent) for one in senders)
+        return (
+            len(senders) > 1 and self._settled < self._expected and any(sender.holds(self, sent) for sender in senders)
+        )
 
     def raise_failure(self) -> None:
         """Raises the failure that stopped the publisher, if any."""

@@ -42,7 +42,7 @@ async def audiences_by_user(
             return None
     except LanyingError:  # the node is of an earlier release or has no leader, or the key lacks a right
         return None
-    for audience, _, member in (one.partition(".") for one in changed):
+    for audience, _, member in (changed_key.partition(".") for changed_key in changed):
         if member in keys:
             found[keys[member]].add(audience)
     return found

@@ -50,7 +50,11 @@ def _merged(first: ImportedDevice, again: ImportedDevice) -> ImportedDevice:
     if first.user != again.user:
         raise BadRequest(f"its token is also listed for {first.user!r:.99}, and a device has one user")
     for name in ("keys", "zone", "language"):
-        if (one := getattr(first, name)) and (other := getattr(again, name)) and one != other:
+        if (
+            (first_value := getattr(first, name))
+            and (second_value := getattr(again, name))
+            and first_value != second_value
+        ):
             raise BadRequest(f"its token is also listed with a different value of {name}: remove one of the two")
     return first._replace(zone=first.zone or again.zone, language=first.language or again.language)
 

@@ -74,9 +74,11 @@ async def _read_broadcasts(client: LogAccess, users: Collection[str]) -> dict[st
         if may_ask_index and len(set(map(_prefix_of, rows))) > FEW_AUDIENCES:
             indexed, may_ask_index = await audiences_by_user(client, users), False
             if indexed is not None:
-                prefixes = sorted(audience_inbox_key(one, "") for one in {ALL}.union(*indexed.values()) if one)
+                prefixes = sorted(
+                    audience_inbox_key(audience, "") for audience in {ALL}.union(*indexed.values()) if audience
+                )
         if prefixes is not None:
-            following = next((one for one in prefixes if one > after or after.startswith(one)), None)
+            following = next((prefix for prefix in prefixes if prefix > after or after.startswith(prefix)), None)
             if following is None:
                 break
             after = max(after, following)
@@ -120,10 +122,10 @@ async def _broadcasts_by_user(
         )
         members.update(ALL + suffixes[user] for user in users if is_known(user, rows))
     found = {
-        user: [one for name in possible[user] if f"{name}{suffixes[user]}" in members for one in audiences[name]]
+        user: [entry for name in possible[user] if f"{name}{suffixes[user]}" in members for entry in audiences[name]]
         for user in users
     }
-    personal = [one for own in found.values() for one in own if one.notification.category or one.languages]
+    personal = [entry for own in found.values() for entry in own if entry.notification.category or entry.languages]
     if not personal:
         return found
     categories = {name for entry in personal if (name := entry.notification.category)}
@@ -132,8 +134,8 @@ async def _broadcasts_by_user(
     for user, own in found.items():
         profile = profile_of(profiles.get(names.profile_key(user)))
         found[user] = [
-            one.in_language(profile.languages())
-            for one in own
-            if not lacks_consent(profile.preferences, category_in(setup, one.notification.category))
+            entry.in_language(profile.languages())
+            for entry in own
+            if not lacks_consent(profile.preferences, category_in(setup, entry.notification.category))
         ]
     return found

@@ -33,8 +33,8 @@ async def provider_troubles(client: LogAccess, entry: InboxEntry, profile: Profi
     if not known.is_queued or time.time() >= entry.created_at + entry.notification.ttl_s:
         return []
     answered = {step.device for step in known.steps}
-    providers = {one.provider for id, one in profile.devices.items() if id[:DEVICE_DIGITS] not in answered}
-    services = {Target.of(known.user, one).service for one in profile.devices.values()} - {""}
+    providers = {device.provider for id, device in profile.devices.items() if id[:DEVICE_DIGITS] not in answered}
+    services = {Target.of(known.user, device).service for device in profile.devices.values()} - {""}
     troubles = []
     with suppress(Forbidden):  # the right to read a user does not include the reports
         for provider in sorted(providers):

@@ -31,7 +31,7 @@ async def with_devices_resumed(client: LogAccess, rows: Mapping[str, Row], *, mi
     }
     if not profiles:
         return result
-    keys = {provider_key(device.provider) for one in profiles.values() for device in one.devices.values()}
+    keys = {provider_key(device.provider) for profile in profiles.values() for device in profile.devices.values()}
     announced = announcements((await client.table(SETUP_TABLE).get_many(keys, min_seq=min_seq)).values())
     for key, profile in profiles.items():
         for device in list(profile.devices.values()):

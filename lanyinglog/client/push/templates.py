@@ -112,7 +112,9 @@ def _warned(template: Template) -> Template:
 
 async def check_renderable(client: LogAccess, notifications: Iterable[Notification]) -> None:
     """Raises `BadRequest` unless each of ``notifications`` that has a template can be rendered in all its languages."""
-    named = [(one.template, one) for one in notifications if one.template is not None]
+    named = [
+        (notification.template, notification) for notification in notifications if notification.template is not None
+    ]
     if named:
         setup = await client.table(SETUP_TABLE).get_many({template_key(name) for name, _ in named}, linearizable=True)
         for name, notification in named:

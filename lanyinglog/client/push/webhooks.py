@@ -190,10 +190,10 @@ class Webhooks:
         if not endpoints:
             return []
         groups = await self._with_other_logs((await self._client.ask("groups", after=GROUP_PREFIX))["rows"])
-        statuses = {one.name: one for one in await read_status(self._client, "webhook")}
+        statuses = {status.name: status for status in await read_status(self._client, "webhook")}
         return [
-            describe_webhook(one, groups.get(group_of(name)), statuses.get(name), time.time())
-            for name, one in endpoints.items()
+            describe_webhook(endpoint, groups.get(group_of(name)), statuses.get(name), time.time())
+            for name, endpoint in endpoints.items()
         ]
 
     async def info(self, name: str) -> WebhookInfo:
@@ -321,11 +321,11 @@ class Webhooks:
             raise BadRequest(f"seq must be that of a message, not {seq!r:.99}")
         await self._known(name)
         rows = self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(name))
-        found = recent([one async for row in rows if (one := DeliveryAttempt.decode(row.value))])
+        found = recent([attempt async for row in rows if (attempt := DeliveryAttempt.decode(row.value))])
         async for row in self._client.table(STATUS_TABLE).scan(report_prefix("webhook", name)):
             found += report.attempts if (report := PusherReport.decode(row.value)) else ()
-        wanted = [one for one in found if seq in (None, one.seq) and log in (None, one.log)]
-        return sorted(wanted, key=lambda one: one.time, reverse=True)
+        wanted = [attempt for attempt in found if seq in (None, attempt.seq) and log in (None, attempt.log)]
+        return sorted(wanted, key=lambda attempt: attempt.time, reverse=True)
 
     async def pause(self, name: str, reason: str = "somebody asked for it") -> None:
         """Stops sending, once the requests under way have ended. Messages wait in the log."""

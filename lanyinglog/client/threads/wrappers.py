@@ -53,8 +53,8 @@ def blocking_method(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Call
     positions = {at for at, name in enumerate(method.__code__.co_varnames[1:]) if name in many}
 
     def call(self: BlockingWrapper[Any], /, *args: P.args, **named: P.kwargs) -> T:
-        read: Any = [_read(one, at in positions) for at, one in enumerate(args)]
-        named_read: Any = {name: _read(one, name in many) for name, one in named.items()}
+        read: Any = [_read(argument, at in positions) for at, argument in enumerate(args)]
+        named_read: Any = {name: _read(argument, name in many) for name, argument in named.items()}
         timeout = named_read.get("timeout", self._timeout)
         return self._loop.call(partial(method, self._wrapped, *read, **named_read), timeout=timeout)
 
