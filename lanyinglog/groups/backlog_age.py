@@ -96,7 +96,9 @@ class BacklogAge:
         filters = (*group.settings.filters, DEAD + name)  # includes redriven dead letters
         seq, purged = self._start(name, group), reader.purged
         if len(self._searches) > 2 * len(reader.group_table) + 1_000:
-            self._searches = {one: search for one, search in self._searches.items() if one in reader.group_table}
+            self._searches = {
+                known_name: search for known_name, search in self._searches.items() if known_name in reader.group_table
+            }
         end = trio.current_time() + SEARCH_S_MAX
         found = None
         try:

@@ -179,7 +179,11 @@ def _answer(freed: Counter[str], after: str | None) -> dict[str, Any]:
 def _row(
     limit: SharedLimit, used: int, held: Mapping[str, int], owner: str | None, keys: Container[str]
 ) -> dict[str, Any]:
-    of_owners = (one for one in held.items() if is_owner(one[0])) if owner is None else [(owner, held.get(owner, 0))]
+    of_owners = (
+        (holding for holding in held.items() if is_owner(holding[0]))
+        if owner is None
+        else [(owner, held.get(owner, 0))]
+    )
     largest = [
         (*key_and_user(name, keys), size) for name, size in nlargest(OWNERS_LISTED_MAX, of_owners, key=itemgetter(1))
     ]

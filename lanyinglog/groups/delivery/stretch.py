@@ -41,7 +41,7 @@ def singles_of(item: Item) -> Sequence[Single]:
         return ((item.first_seq, item.timestamp, run, message.key, size),)
     if item.count > SPLIT_MESSAGES_MAX or run[CODEC_AT]:
         return ()
-    return [_alone(one) for one in decode_run(run, first_seq=item.first_seq, timestamp=item.timestamp)]
+    return [_alone(part) for part in decode_run(run, first_seq=item.first_seq, timestamp=item.timestamp)]
 
 
 def _alone(message: Message) -> Single:
@@ -59,8 +59,8 @@ class Stretch:
 
     def __init__(self, singles: Sequence[Single]) -> None:
         self._singles, self.count = singles, len(singles)
-        self.seqs = [one[0] for one in singles]
-        self._ends = [0, *accumulate([one[4] for one in singles])]
+        self.seqs = [single[0] for single in singles]
+        self._ends = [0, *accumulate([single[4] for single in singles])]
 
     def key(self, index: int) -> bytes | None:
         return self._singles[index][3]
