@@ -129,11 +129,13 @@ nav:
           - docs/reference/providers.md
           - docs/reference/push-http.md
           - docs/reference/consumer-groups.md
+          - docs/reference/message-states.md
           - docs/reference/outbox.md
           - docs/reference/webhooks.md
           - docs/reference/chat.md
           - docs/reference/react.md
           - docs/reference/clients.md
+          - docs/reference/payload-types.md
           - docs/reference/tokens.md
           - docs/reference/mqtt.md
       - Clusters:
@@ -166,6 +168,9 @@ nav:
           - docs/internals/provider-tests.md
       - Development:
           - CONTRIBUTING.md
+          - docs/internals/releasing.md
           - SECURITY.md
           - tests/README.md
           - tests/compatibility/README.md
+          - jepsen-style/README.md
+          - benchmarks/README.md

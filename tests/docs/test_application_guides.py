@@ -89,6 +89,8 @@ def test_only_the_jobs_that_lacked_vat_are_rerun(guide: Guide) -> None:
     guide.run("dlq reasons")
     group = client.ask("group_info", group="billing")
     assert (group["failed"], group["letters"]) == (1, 1)
+    printed = guide.run("--until 52000", {"52000": "last"})
+    assert len(printed.rows) == 2, "the redriven dead letter stays in its topic"
 
 
 @follows("consumer-groups.md")

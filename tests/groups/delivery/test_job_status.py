@@ -105,8 +105,8 @@ def test_a_settled_message_is_acknowledged_only_if_nothing_else_is_possible(
     assert view.fate_of(StoredMessage(1, index=5), letters, why_unknown).why == why
 
 
-def test_the_guide_and_the_dashboard_have_every_code():
-    guide = (ROOT / "docs/message-fate.md").read_text()
-    assert re.findall(r"^\| `(\w+)` \| `(\w+)` \|", guide, re.M) == [(state, why) for why, (state, _) in WHY.items()]
+def test_the_reference_and_the_dashboard_have_every_code():
+    page = (ROOT / "docs/reference/message-states.md").read_text()
+    assert re.findall(r"^\| `(\w+)` \| `(\w+)` \|", page, re.M) == [(state, why) for why, (state, _) in WHY.items()]
     script = (ROOT / "lanyinglog/web/dashboard/fate.js").read_text()
     assert re.findall(r"^  (\w+): t`(.*)`,", script, re.M) == [(why, meaning) for why, (_, meaning) in WHY.items()]

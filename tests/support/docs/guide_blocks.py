@@ -119,7 +119,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
     },
     "javascript-client.md": {Every("js"): RunBy("web/test_cluster.py")},
     "logs.md": {_PYTHON: _CLIENT_DOCS},
-    "failing-jobs.md": {"sentry_sdk.init": RunBy("cli/test_work.py")},
+    "failing-jobs.md": {"sentry_sdk.init": RunBy("cli/test_work.py"), "rate limit": RunBy("client/test_worker.py")},
     "message-fate.md": {"lanyinglog fate 1": RunBy("cli/test_fate.py"), "billing: dead": OUTPUT},
     "mobile-apps.md": {
         "class ShopApp": _JAVA_PACKAGE,
