@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.docs.guide import Guide
+from support.manual import ROOT
 from support.ports import free_port
 
 
@@ -15,6 +16,14 @@ from support.ports import free_port
 def _tomcat_directory(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
     """Spring Boot leaves a folder in the system's temporary directory otherwise, also in a test of a release."""
     monkeypatch.setenv("SERVER_TOMCAT_BASEDIR", str(tmp_path_factory.getbasetemp() / "tomcat"))
+
+
+@pytest.fixture(scope="session")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The built manual."""
+    output = tmp_path_factory.mktemp("site")
+    subprocess.run([sys.executable, ROOT / "docs", "--build-only", "--output", output], check=True)
+    return output
 
 
 @pytest.fixture

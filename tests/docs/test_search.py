@@ -1,8 +1,6 @@
 """The site's search gives a newcomer the right guide first, and internals last."""
 
 import json
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -12,20 +10,12 @@ from urllib.parse import unquote
 
 import pytest
 from support.browser import Browser
-from support.manual import ROOT
 from support.prerequisites import needs
 
 pytestmark = needs("Chromium")
 
 DIALOG = "[...document.querySelectorAll('*')].find((element) => element.shadowRoot?.querySelector('input'))?.shadowRoot"
 RESULTS = f"[...{DIALOG}.querySelectorAll('ol > li > a')].map((link) => link.pathname + link.hash)"
-
-
-@pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    output = tmp_path_factory.mktemp("site")
-    subprocess.run([sys.executable, ROOT / "docs", "--build-only", "--output", output], check=True)
-    return output
 
 
 @pytest.fixture(scope="module")
@@ -62,8 +52,11 @@ def search(page: Browser, words: str) -> list[str]:
         ("mock", "faq.html#how-do-i-mock-the-client-in-tests"),
         ("pydantic", "web-frameworks.html#pydantic-models-and-a-websocket-in-fastapi"),
         ("websocket fastapi", "web-frameworks.html#pydantic-models-and-a-websocket-in-fastapi"),
-        ("celery", "comparison.html"),
-        ("redis", "comparison.html"),
+        ("cron", "faq.html#how-do-i-run-a-job-every-night-as-with-cron"),
+        ("priority", "faq.html#can-i-give-some-jobs-priority"),
+        ("semantic versioning", "faq.html#will-an-upgrade-break-my-program"),
+        ("celery", "comparison.html#celery-and-redis-streams"),
+        ("redis", "comparison.html#celery-and-redis-streams"),
     ],
 )
 def test_the_answer_is_the_first_result(page: Browser, words: str, answer: str) -> None:
