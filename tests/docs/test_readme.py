@@ -22,6 +22,7 @@ in_both_languages = pytest.mark.parametrize("name", ["README.md", "README.zh-CN.
 
 OMITTED = (
     "python3 tests",  # the default tier, which has its own stage in CI
+    "python3 jepsen-style run --preset smoke",  # it takes a minute, and the suite has its own tests
     "pip install .",  # it needs the package index, so the packages of the tests stand in
 )
 
