@@ -48,8 +48,8 @@ def run_archiver(
     *,
     once: bool,
 ) -> None:
-    """Archives the cluster until a signal comes or, with ``once``, until it has caught up. A signal ends it without an
-    error, unless it runs ``once``: that succeeds only if it has caught up.
+    """Archives the cluster until a signal comes, which is no error. With ``once`` it ends when it has caught up, and
+    succeeds only then.
     """
 
     async def serve(stop: trio.Event) -> None:

@@ -48,5 +48,5 @@ def test_the_kinds_of_problems_are_those_of_verify() -> None:
     from lanyinglog.store import verify
 
     documented = column("## Verifying a data directory")
-    told = re.search(r"``kind`` is ([\w, ]+) or (\w+)", verify.Problem.__doc__ or "")
+    told = re.search(r"``kind`` is ([\w, ]+) or (\w+)", " ".join((verify.Problem.__doc__ or "").split()))
     assert told is not None and documented == {*told[1].split(", "), told[2]}

@@ -65,7 +65,7 @@ def test_javascript_refuses_the_same_characters():
 @needs_node
 def test_the_dashboard_shows_a_joiner_that_joins_nothing():
     page = (ROOT / "lanyinglog" / "web" / "dashboard" / "dom.js").read_text().replace("export ", "")
-    source = page[page.index("const visible =") : page.index("/** An element.")]
+    source = page[page.index("const visible =") : page.index("/** Creates an element.")]
     names = [*REAL_NAMES, "an\u200dna", "李\u200c娜"]
     shown = in_javascript(f"{source}\nconsole.log(JSON.stringify({json.dumps(names)}.map(visible)))")
     assert shown == [*REAL_NAMES, "an\\u200dna", "李\\u200c娜"]

@@ -101,6 +101,7 @@ def test_the_groups_of_every_log_have_series() -> None:
     sums = {"members": 1, "in_flight_messages": 2, "lag_messages": 3, "retrying_messages": 5, "dead_letters": 6}
     sums |= {"missed_messages": 7, "paused": 1, "stuck": 0}
     named = sums | {"acked_messages_total": 4, "oldest_message_age_seconds": 8.5}
+    named |= {"failures_total": 0, "dead_lettered_messages_total": 0}
     assert series(group='a"\\b') == series(group='a"\\b', log="quotes") == named
     assert series(group=OTHERS) == sums, "an unknown age has no series, and a sum is no counter"
 
