@@ -5,7 +5,9 @@ import sys
 
 
 def main(*, in_checkout: bool = False) -> None:
-    """The console script. Ctrl-C during the slow imports exits without a traceback."""
+    """Imports and runs the command line, as the console script. Ctrl-C during the slow imports exits without a
+    traceback.
+    """
     handler = signal.getsignal(signal.SIGINT)
     if handler is signal.default_int_handler:  # keep an inherited choice to ignore SIGINT
         signal.signal(signal.SIGINT, signal.SIG_DFL)

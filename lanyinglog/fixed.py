@@ -19,7 +19,7 @@ else:
     from operator import attrgetter
 
     def fixed(*, frozen: bool, slots: bool) -> Any:
-        """`dataclass`, with ``frozen`` enforced only by the type checker."""
+        """Returns a decorator that makes a `dataclass` whose ``frozen`` is enforced only by the type checker."""
         assert frozen
         return lambda cls: _with_methods(dataclass(cls, slots=slots, init=False, repr=False, eq=False))
 

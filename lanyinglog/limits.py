@@ -7,9 +7,11 @@ from dataclasses import dataclass, fields
 from lanyinglog.errors import ConfigError
 
 MEMBERS_MAX = 9
-"""Each member costs every commit a message and a sync. More than nine voters make a log slower, not safer."""
+"""The most members that a log may have. Each member costs every commit a message and a sync. More than nine voters make
+a log slower, not safer."""
 RESERVED_CONNECTIONS = 16
-"""Beyond ``connections_max``, for ``status`` and ``doctor``, of which each takes a few."""
+"""The connections that a node accepts beyond ``connections_max``, for ``status`` and ``doctor``, of which each takes a
+few."""
 FULL_ADVICE = "try another node, retry later, or raise connections_max"
 """How a full node ends its refusal. Clients know it by these words, which released nodes send too."""
 TOKEN_LEEWAY_S = 60.0

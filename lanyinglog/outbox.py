@@ -54,7 +54,9 @@ def insert(
 
 
 def notify(connection: Any, /, user: str, title: str = "", **options: Any) -> None:
-    """Like `insert`, for a notification. The other arguments are those of `lanyinglog.notification`."""
+    """Inserts a notification, which is sent if the transaction commits. ``connection`` is as for `insert`, and the
+    other arguments are those of `lanyinglog.notification`.
+    """
     fields = json.loads(notification(user, title, **options)[1])
     _insert_row(connection, {"notify_user": fields.pop("user"), "payload": encode_payload(fields, None)[0].decode()})
 
@@ -90,7 +92,9 @@ def _insert_row(connection: Any, row: Mapping[str, object]) -> None:
 
 
 def _flush(session: Any) -> None:
-    """A session holds its changes back. They must take their locks before the message takes its id, or the messages of
+    """Flushes the SQLAlchemy ``session``, unless it is flushing already.
+
+    A session holds its changes back. They must take their locks before the message takes its id, or the messages of
     two transactions that change one row can be in the other order than their commits.
     """
     try:
@@ -101,7 +105,9 @@ def _flush(session: Any) -> None:
 
 
 def _refuse_awaitable(result: Any) -> Any:
-    """Nobody would await it, so the order would be committed without its message."""
+    """Returns ``result``, or raises `TypeError` if it is awaitable. Nobody would await it, so the order would be
+    committed without its message.
+    """
     if inspect.iscoroutine(result):
         result.close()
     if inspect.isawaitable(result):

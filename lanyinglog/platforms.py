@@ -7,11 +7,12 @@ from importlib.util import find_spec
 from lanyinglog.errors import ConfigError
 
 IS_POSIX = find_spec("fcntl") is not None
-"""The store locks and syncs its files with that module, so commands for Windows must not import the store."""
+"""Whether this system has the module ``fcntl``, which Windows lacks. The store locks and syncs its files with that
+module, so commands for Windows must not import the store."""
 
 
 def require_posix(what: str) -> None:
-    """Raises `ConfigError` on Windows."""
+    """Raises `ConfigError` on Windows, saying that ``what`` needs Linux or WSL."""
     if not IS_POSIX:
         raise ConfigError(f"{what} needs Linux or WSL")
 

@@ -26,7 +26,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_call() -> Iterator[None]:
-    """Keeps the clusters of earlier tests from a test that redirects nothing."""
+    """Keeps a test that redirects no client from reaching the clusters of earlier tests."""
     with ExitStack() as stack:
         if _has_redirected:
             from lanyinglog.client import redirection

@@ -24,7 +24,7 @@ CA_FILE, CA_KEY_FILE = "ca.pem", "ca.key"
 CA_LIFE = timedelta(days=3_650)
 LIFE = timedelta(days=730)
 BACKDATED = timedelta(days=1)
-"""So that a machine whose clock is behind accepts a new certificate."""
+"""How long before its creation a certificate is valid, so that a machine whose clock is behind accepts it."""
 _USAGES = ("digital_signature", "content_commitment", "key_encipherment", "data_encipherment", "key_agreement")
 _NO_USAGE = dict.fromkeys((*_USAGES, "key_cert_sign", "crl_sign", "encipher_only", "decipher_only"), False)
 
@@ -46,7 +46,9 @@ class CertificateAuthority:
 
     @classmethod
     def load(cls, directory: Path) -> CertificateAuthority:
-        """Raises `ConfigError` unless ``directory`` has an unexpired authority as `create` writes it."""
+        """Reads the authority in ``directory``. Raises `ConfigError` unless it has an unexpired one as `create` writes
+        it.
+        """
         if not (directory / CA_KEY_FILE).exists():
             raise ConfigError(f"{directory} has no {CA_KEY_FILE}: give the directory that lanyinglog init wrote")
         pems = read_pem(directory / CA_FILE, "CERTIFICATE"), read_pem(directory / CA_KEY_FILE, "PRIVATE KEY")

@@ -72,7 +72,8 @@ def connect(
 
 
 def with_client(*timeout: Any) -> Decorator[Any]:
-    """`options.client_options` for a command that connects first of all. It gets ``client`` and ``form``.
+    """Returns a decorator that adds `options.client_options` to a command, and connects before the command runs. The
+    command gets ``client`` and ``form``.
 
     If the command also has `log_option`, that binds the client.
     """
@@ -89,7 +90,9 @@ def with_client(*timeout: Any) -> Decorator[Any]:
 
 
 def with_connect(*timeout: Any) -> Decorator[Any]:
-    """Like `with_client`, for a command that has work to do first. It gets ``connect``, bound to the options."""
+    """Returns a decorator that adds `options.client_options` to a command that has work to do before it connects. The
+    command gets ``form``, and ``connect``, which is bound to the options.
+    """
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
@@ -120,7 +123,7 @@ def _client_warnings(form: str) -> Iterator[None]:
 
 
 def log_option(help: str) -> Decorator[Any]:
-    """``--log NAME``, passed as ``log``: None unless it is given."""
+    """Returns the option ``--log NAME``, which is passed as ``log``: None unless it is given."""
     return click.option("--log", metavar="NAME", help=help)
 
 

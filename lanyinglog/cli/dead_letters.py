@@ -39,7 +39,9 @@ class PendingLetters:
         self._seqs, self._is_complete = self._seqs_of(row)
 
     def _seqs_of(self, status: output.Row) -> tuple[RangeSet, bool]:
-        """The pending seqs, and whether they are all. A group's ``status`` has only the oldest of a long list."""
+        """Returns the seqs of the pending dead letters, and whether that list is complete. A group's ``status`` has
+        only the oldest of a long list.
+        """
         oldest = RangeSet.of_flat(status["letter_seqs"])
         if oldest.count >= status["letters"]:
             return oldest, True
@@ -65,7 +67,7 @@ class PendingLetters:
         return found
 
     def matching(self, wanted: LetterFilter, seqs: Sequence[int], *, after: int = 0) -> Generator[Message, None, None]:
-        """Those that are ``wanted``, and among ``seqs`` if there are any, oldest first."""
+        """Yields the pending dead letters that are ``wanted``, and among ``seqs`` if there are any, oldest first."""
         if not self._is_complete:
             shown = f"only the oldest {self._seqs.count:,} of {self._count:,} dead letters are listed"
             output.warn(f"{shown}: redrive or drop them to see the rest, or upgrade the nodes", form=self._form)
@@ -81,7 +83,9 @@ class PendingLetters:
             output.warn(f"pending dead letters that the log no longer has: {gone:,}", form=self._form)
 
     def _read(self, seqs: RangeSet) -> Iterator[Message]:
-        """Those of ``seqs`` that the log has. Retention may remove some meanwhile, and an older leader names those."""
+        """Yields the dead letters with ``seqs`` that the log still has. Retention may remove some meanwhile, and an
+        older leader names those.
+        """
         start = 0
         while left := seqs.within(start, SEQ_MAX):
             try:
@@ -95,7 +99,9 @@ class PendingLetters:
                 start = max(start + 1, self._log.log_info()["first_seq"])
 
     def change(self, action: Action, seqs: list[int]) -> int:
-        """Acts on up to `SEQS_AT_ONCE_MAX` ascending ``seqs``. Returns for how many a redrive had no room."""
+        """Redrives or drops the dead letters with ``seqs``, which ascend and are at most `SEQS_AT_ONCE_MAX`. Returns
+        for how many a redrive had no room.
+        """
         if len(seqs) > 1:  # a single one may use the ranges that a selection leaves in reserve
             with _if_supported():
                 return int(self._log.ask(f"letters_{action}_seqs", group=self._name, seqs=seqs)["left"])

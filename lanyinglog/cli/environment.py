@@ -56,7 +56,9 @@ def _named_servers() -> list[Address]:
 
 
 def _path_in(variable: str) -> Path | None:
-    """An empty variable counts as unset, as it does for the commands."""
+    """Returns the absolute path in the environment variable ``variable``, or None if it is unset. An empty variable
+    counts as unset, as it does for the commands.
+    """
     if not os.environ.get(variable):
         return None
     return Path(os.environ[variable]).absolute()  # the application may change its directory before a renewal

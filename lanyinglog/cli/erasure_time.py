@@ -18,9 +18,11 @@ if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client
 
 ERASURE_S = 600
-"""From the end of retention to the end of erasure: twice the longest pause of `node.erasing` and `log.indexer`."""
+"""The time from the end of retention to the end of erasure: twice the longest pause of `node.erasing` and
+`log.indexer`."""
 ERASURE_S_PER_GB = 180
-"""Two passes over a data file on an SSD: the one that is under way, and the next."""
+"""The further time that erasure takes for each GB of a data file. It covers two passes on an SSD: the one that is under
+way, and the next."""
 _MINUTES = len("2026-12-17 07:27")
 _NS = 10**9
 
@@ -54,7 +56,9 @@ def _archives(client: Client) -> dict[str, ArchiveReport]:
 
 
 def with_archives(at: int, words: str, log: str, archives: Mapping[str, ArchiveReport]) -> tuple[int | None, str]:
-    """Extends what `erasure_of` says of the nodes to the ``archives`` that have ``log``."""
+    """Returns the time ``at`` and the sentence ``words`` from `erasure_of`, extended to the ``archives`` that have
+    ``log``. The time is None if an archive keeps the data for ever.
+    """
     latest = at
     for address, report in archives.items():
         if log not in report.times:
@@ -67,7 +71,9 @@ def with_archives(at: int, words: str, log: str, archives: Mapping[str, ArchiveR
 
 
 def erasure_of(info: Mapping[str, Any], now: float) -> tuple[int | None, str]:
-    """The time, in seconds since the epoch, and a sentence, for the log whose ``log_info`` is ``info``."""
+    """Returns when the log whose ``log_info`` is ``info`` will have erased what it has ``now``, and a sentence that
+    says so. The time is in seconds since the epoch, or None if there is no fixed time.
+    """
     log = info["log"]
     stays = f"the data stays in the files of the log {log}, and in new backups"
     remedy = command("log set", options=("--max-age", "30d", *(() if log == MAIN else ("--log", log))))

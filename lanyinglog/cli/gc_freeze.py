@@ -21,7 +21,9 @@ def own_process() -> None:
 
 @contextmanager
 def uncollected() -> Iterator[None]:
-    """A block of imports, early in the process. All objects that exist at its end are never searched again."""
+    """Pauses the garbage collector for a block of imports, early in the process. All objects that exist at its end are
+    never searched again.
+    """
     if not _owns_process:
         yield
         return

@@ -11,7 +11,9 @@ from lanyinglog.pusher.settings import LOG_FORMAT_VARIABLE
 
 
 def exported_log_format() -> str | None:
-    """An invalid value is only warned of, because an upgrade must not stop a pusher whose environment has one."""
+    """Returns the log format that the environment sets, or None. An invalid value is only warned of, because an upgrade
+    must not stop a pusher whose environment has one.
+    """
     text = os.environ.get(LOG_FORMAT_VARIABLE)
     if not text:
         return None

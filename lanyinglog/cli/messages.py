@@ -47,7 +47,9 @@ def parse_headers(_ctx: click.Context, param: click.Parameter, value: tuple[str,
 
 
 def read_payload(payload_max: int) -> bytes:
-    """All of standard input, without a newline at its end. `BadBatch` if that is more than ``payload_max`` bytes."""
+    """Reads all of standard input, and returns it without a newline at its end. Raises `BadBatch` if that is more than
+    ``payload_max`` bytes.
+    """
     pieces: list[bytes] = []
     size = 0
     while size <= payload_max + 2:  # the final newline may be CR LF, and does not count

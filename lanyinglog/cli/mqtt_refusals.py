@@ -13,7 +13,9 @@ from lanyinglog.errors import Forbidden, LanyingError
 def collect_refusals(
     client: Client, statuses: Sequence[Mapping[str, Any]], *, through_edge: bool
 ) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """The refusals, newest first, and why some processes are missing. ``statuses`` are those of the nodes."""
+    """Returns the recent refusals of MQTT clients, newest first, and why some processes are missing. ``statuses`` are
+    those of the nodes.
+    """
     healths = [status.get("health") or {} for status in statuses]
     # Only what can have an answer is asked, so nodes of earlier releases and clusters without MQTT are left alone.
     is_asked = {

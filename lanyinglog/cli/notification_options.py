@@ -22,7 +22,9 @@ def parse_json(_ctx: click.Context, param: click.Parameter, text: str | None) ->
 
 
 def parse_pairs(_ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, str] | None:
-    """Of an option that is given once for each name. The value is all after the first ``=``."""
+    """Parses the ``NAME=VALUE`` texts of a repeated option into a dictionary, or None if there are none. Each name may
+    be given once. The value is all after the first ``=``.
+    """
     pairs: dict[str, str] = {}
     for text in texts:
         name, equals, value = text.partition("=")
@@ -70,14 +72,14 @@ _OPTIONS = (
 
 
 def content_options(function: F) -> F:
-    """Pass their values through `notification_fields`."""
+    """Adds the options for a notification's content to a command. Pass their values through `notification_fields`."""
     for option in reversed(_OPTIONS):
         function = option(function)
     return function
 
 
 def notification_fields(options: dict[str, Any]) -> dict[str, Any]:
-    """``options``, with those of `content_options` as `Notification` takes them."""
+    """Returns ``options``, with those of `content_options` converted to the arguments that `Notification` takes."""
     fields = dict(options)
     titles, urls = fields["actions"] or {}, fields.pop("action_urls") or {}
     unknown = urls.keys() - titles.keys()

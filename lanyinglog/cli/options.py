@@ -97,7 +97,7 @@ class Count(click.IntRange):
 
 
 class Seq(click.types.IntParamType):
-    """The seq of a condition. Unlike a `Count`, it is exact, so it has no units."""
+    """An option's type for the seq of a condition. Unlike a `Count`, it is exact, so it has no units."""
 
     name = "seq"
 
@@ -239,7 +239,7 @@ def parse_time(text: str, examples: str = "2026-05-01, 2026-05-01T12:00Z or -2h"
 
 
 def parse_later_time(text: str) -> datetime:
-    """`parse_time`, whose error has examples that lie ahead."""
+    """Parses a date or time as `parse_time` does, but its error has examples that lie ahead."""
     day = time.strftime("%Y-%m-%d", time.localtime(time.time() + 2 * 86_400))
     return parse_time(text, f"'{day} 08:00' or {day}T08:00+08:00")
 
@@ -250,7 +250,7 @@ def stacked(*decorators: Decorator[Any]) -> Decorator[Any]:
 
 
 def option(name: str, *others: str, **settings: Any) -> Decorator[Any]:
-    """``click.option`` with its environment variable."""
+    """Returns a ``click.option`` that can also be set by its environment variable, ``LANYINGLOG_NAME``."""
     variable = ENVIRONMENT_PREFIX + name.removeprefix("--").upper().replace("-", "_")
     return click.option(name, *others, envvar=variable, **settings)
 
@@ -275,7 +275,9 @@ def applies(context: click.Context, *names: str) -> str | None:
 
 
 def cluster_options(directory_help: str) -> Decorator[Any]:
-    """``--server`` and ``--dir``, passed as ``servers`` and ``directory``. ``directory`` is None unless it applies."""
+    """Returns the options ``--server`` and ``--dir``, which are passed as ``servers`` and ``directory``. ``directory``
+    is None unless it applies.
+    """
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(function)
@@ -329,7 +331,7 @@ def servers_in(directory: Path) -> tuple[Address, ...]:
 
 
 def format_option(*extra: str) -> Decorator[Any]:
-    """``--format``, passed as ``form``."""
+    """Returns the option ``--format``, which is passed as ``form``. ``extra`` are further formats."""
     return option(
         "--format",
         "form",
@@ -341,7 +343,7 @@ def format_option(*extra: str) -> Decorator[Any]:
 
 
 def timeout_option(default_s: float, what: str) -> Decorator[Any]:
-    """``--timeout`` in seconds, passed as ``timeout_s``."""
+    """Returns the option ``--timeout``, which is passed in seconds as ``timeout_s``. ``what`` is its help."""
     return option(
         "--timeout",
         "timeout_s",
@@ -354,12 +356,12 @@ def timeout_option(default_s: float, what: str) -> Decorator[Any]:
 
 
 def directory_option(*, required: bool, help: str) -> Decorator[Any]:
-    """``--dir``, passed as ``directory``."""
+    """Returns the option ``--dir``, which is passed as ``directory``."""
     return option("--dir", "directory", type=click.Path(path_type=Path, file_okay=False), required=required, help=help)
 
 
 class TakesNegativeText(Command):
-    """Parses a negative number as TEXT rather than as an option."""
+    """A command that parses a negative number as TEXT rather than as an option."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         others = [re.sub(r"^-(?=[0-9.,]+$)", "", argument) for argument in args]

@@ -9,7 +9,9 @@ from lanyinglog.client.network.client_state import ClientState
 
 
 class OutageLog:
-    """`note` is the ``on_state`` of the command's client."""
+    """Logs a warning when a client loses its cluster, and another when it is connected again. `note` is the
+    ``on_state`` of the command's client.
+    """
 
     def __init__(self) -> None:
         self._was_connected = False

@@ -88,11 +88,13 @@ SECTIONS = {
 }
 COMMANDS = {name: row for section in SECTIONS.values() for name, row in section.items()}
 POSIX_ONLY = frozenset({"demo", "dev", "node", "edge", "pusher", "backup", "archive", "restore", "takeover", "verify"})
-"""These run a server or open stored data. Windows can't even import them."""
+"""The commands that are refused on Windows. They run a server or open stored data, so Windows can't even import
+them."""
 
 
 _HELP: Any = getattr(click.exceptions, "NoArgsIsHelpError", ())
-"""Raised by click 8.2 and later when a group is called without a command. It shows the help, not an error."""
+"""The exception that click 8.2 and later raise when a group is called without a command. It shows the help, not an
+error."""
 
 
 class Program(click.Group):
@@ -119,7 +121,9 @@ class Program(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """click suggests only among commands that are loaded."""
+        """Finds the command that ``args`` name, and suggests a similar one for an unknown name. click itself suggests
+        only among commands that are loaded.
+        """
         if args[0] not in COMMANDS and not ctx.resilient_parsing:
             from difflib import get_close_matches
 
@@ -226,6 +230,6 @@ def _requested_format(arguments: Sequence[str]) -> str:
 
 
 def main() -> None:
-    """The console script."""
+    """Runs this process's command line, and exits with its code. This is the console script."""
     stdio.prepare()
     sys.exit(run())

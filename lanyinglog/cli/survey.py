@@ -72,7 +72,9 @@ def _run(
 
 
 def survey_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[ClusterSurvey, list[NodeRow]]:
-    """Like `ask`, but queries the other logs and the edges too. Also returns the rows of ``main``."""
+    """Queries the nodes, the other logs and the edges of the cluster of ``servers``. Returns what they report, and the
+    rows of ``main``. Raises `Unavailable` if no node answers.
+    """
     found = _run(servers, timeout_s, lambda known: survey(known, timeout_s))
     return found, rows_from(found.reports, found.silent)
 
@@ -163,7 +165,9 @@ def rows_of_log(servers: Sequence[Address], log: str) -> list[NodeRow]:
 
 
 def survey_local(cluster: ClusterDirectory, *, timeout_s: float = ANSWER_S) -> tuple[ClusterSurvey, list[NodeRow]]:
-    """Like `ask_local`, but it queries the other logs and the edges too."""
+    """Queries the nodes, the other logs and the edges of the local ``cluster``. Returns what they report, and the rows
+    of ``main`` as `ask_local` gives them.
+    """
     found, rows = _ask_local(cluster, lambda servers: survey_at(servers, timeout_s=timeout_s)[0])
     edges = list(found.edges)
     for edge in edges_of(cluster):

@@ -62,7 +62,7 @@ DURATION_S_MAX = 36_525 * 86_400
 
 
 def _with_store(function: Callable[..., Any]) -> Any:
-    """ARCHIVE and ``--endpoint``, passed as ``store``."""
+    """Adds ARCHIVE and ``--endpoint`` to a command, which gets them as ``store``."""
 
     @wraps(function)
     def callback(*, archive: str, endpoint: str | None, **rest: Any) -> Any:
@@ -89,14 +89,19 @@ def _is_typed(name: str) -> bool:
 
 
 def _confirm_short_keep(keep: float | None, base_every: float) -> None:
-    """6m is meant as months far more often than as minutes."""
+    """Asks for confirmation, or warns, if ``keep`` is below an hour and below ``base_every``. 6m is meant as months far
+    more often than as minutes.
+    """
     if keep is not None and keep < min(base_every, 3_600):
         concern = f"--keep is {spelt_age(math.ceil(keep))}, which deletes nearly all that precedes the newest base"
         confirmation.confirm_or_warn(f"{concern}. Six months are 180d", form="auto")
 
 
 def _parse_keep(text: str) -> float:
-    """It needs a unit, because 30 seconds in place of 30 days would delete the archive."""
+    """Parses ``--keep`` into seconds.
+
+    It needs a unit, because 30 seconds in place of 30 days would delete the archive.
+    """
     if not (seconds := values.parse_duration(text, needs_unit=True)):
         raise ConfigError(f"{text!r:.99} is not a duration with a unit, such as 30d")
     return seconds

@@ -45,7 +45,9 @@ def audit(since: datetime | None, limit: int | None, log: str | None, connect: C
 
 
 def merged(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Sorts by time. A purge has a record for each log and retry, and only the first lies before all of it."""
+    """Returns ``rows`` sorted by time, and gives all records of one purge the ``until`` of the first. A purge has a
+    record for each log and retry, and only the first lies before all of it.
+    """
     rows = sorted(rows, key=lambda row: row["timestamp"])
     first: dict[int, str] = {}
     for row in rows:

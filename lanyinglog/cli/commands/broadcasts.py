@@ -145,7 +145,9 @@ def _lines(info: BroadcastInfo, overall: LiftReport) -> Iterator[tuple[str, str]
 
 
 def _content_lines(content: Notification) -> Iterator[tuple[str, str]]:
-    """The fields that no other line shows. As JSON, a text of several lines stays on one."""
+    """Yields the name and JSON of each field of ``content`` that no other line shows. As JSON, a text of several lines
+    stays on one.
+    """
     for name, value in content.to_json().items():
         if name not in ("title", "template", "silent", "category"):
             yield name, json.dumps(value, ensure_ascii=False)

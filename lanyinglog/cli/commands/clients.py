@@ -53,7 +53,9 @@ def clients(client: Client, form: str) -> None:
 
 
 def _list_all(client: Client) -> tuple[list[dict[str, Any]], list[str]]:
-    """The rows, and a note for each process that is missing from them."""
+    """Returns a row for each client of the nodes, their logs and the edges, and a note for each process that is missing
+    from them.
+    """
     statuses = client.status()
     healths = [status.get("health") or {} for status in statuses]
     through_edge = any(status.get("edge") for status in statuses)

@@ -251,8 +251,9 @@ Rows = Sequence[Mapping[str, Any]]
 
 
 class LineView:
-    """JSON lines: a ``ready`` with a row of each node, then ``leader``, ``ended``, ``returned``, ``refused``,
-    ``pusher_ended``, ``console_push`` and ``stopping``."""
+    """Prints the cluster's events as JSON lines: a ``ready`` with a row of each node, then ``leader``, ``ended``,
+    ``returned``, ``refused``, ``pusher_ended``, ``console_push`` and ``stopping``.
+    """
 
     def __init__(self) -> None:
         self._rows: Rows = ()

@@ -22,7 +22,7 @@ from lanyinglog.push.notifications.explanations import count_of
 from lanyinglog.push.notifications.imports import ImportedDevice
 
 SLICE_DEVICES = 5_000
-"""In memory at a time."""
+"""The most devices that are in memory at a time."""
 PROGRESS_S = 5.0
 _SKIPS_SHOWN = 20
 
@@ -113,7 +113,9 @@ def import_devices(
 
 
 def _renamed(options: Sequence[str], kinds: Mapping[str, str]) -> dict[str, str]:
-    """The providers for the cells of that column."""
+    """Returns the provider for each cell of the provider column, from the ``--provider`` options. Raises `ConfigError`
+    for one that no pusher has.
+    """
     if not kinds:
         error = ConfigError("no pusher has a provider, so the tokens can't be checked")
         error.advice = "run lanyinglog provider add, and keep a pusher running"

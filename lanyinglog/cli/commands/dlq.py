@@ -281,7 +281,9 @@ def _change_selection(
 
 
 def _change_in_parts(action: Action, pending: PendingLetters, selected: list[int], form: str) -> int:
-    """Returns how many it has acted on. That is all, unless a redrive ran out of room."""
+    """Redrives or drops the ``selected`` dead letters in parts, and returns how many it has acted on. That is all,
+    unless a redrive ran out of room.
+    """
     for done in range(0, len(selected), SEQS_AT_ONCE_MAX):
         part = selected[done : done + SEQS_AT_ONCE_MAX]
         try:

@@ -283,7 +283,9 @@ def _from_mqtt(right: str) -> str | None:
 
 
 def _public_key(file: BinaryIO) -> dict[str, str]:
-    """Validates the key locally, so that a private key given by mistake never leaves this machine."""
+    """Reads a public key, certificate or JWKS from ``file`` as arguments of ``key_set``. It validates the key locally,
+    so that a private key given by mistake never leaves this machine.
+    """
     from lanyinglog.access.tokens import check_public
 
     content = file.read(FILE_BYTES_MAX)
@@ -295,7 +297,9 @@ def _public_key(file: BinaryIO) -> dict[str, str]:
 
 
 def _key_set(content: bytes, name: str) -> dict[str, str]:
-    """The same for a JWKS. Certificate chains are not sent, because they can exceed the limit of a request."""
+    """Validates a JWKS locally, and returns it as the argument ``jwks``. Certificate chains are not sent, because they
+    can exceed the limit of a request.
+    """
     from lanyinglog.access.jwks import read_jwks
 
     try:

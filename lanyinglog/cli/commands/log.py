@@ -51,7 +51,7 @@ def info(connect: Connect, form: str, log: str | None) -> None:
 
 
 def _limit(name: str, what: str) -> Decorator[Any]:
-    """``--max-NAME VALUE`` and ``--no-max-NAME``."""
+    """Returns a decorator that adds the options ``--max-NAME VALUE`` and ``--no-max-NAME``."""
     none = click.option(f"--no-max-{name}", is_flag=True, help=f"Remove the --max-{name} limit.")
     return stacked(option(f"--max-{name}", help=f"Maximum {what}."), none)
 
@@ -172,7 +172,7 @@ def _print(info: dict[str, Any], form: str) -> None:
 
 
 def _count(info: dict[str, Any], name: str) -> str:
-    """A count of ``info``. An estimate is within about 1 %, so it gets three digits."""
+    """Returns the count ``name`` of ``info`` as text. An estimate is within about 1 %, so it gets three digits."""
     count = info[name]
     return f"{count:,}" if info.get("counts_exact", True) else f"about {round(count, 3 - len(str(count))):,}"
 

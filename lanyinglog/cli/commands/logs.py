@@ -87,7 +87,7 @@ def create(
 
 
 def _remarks(name: str, split_groups: Sequence[str]) -> Iterator[str]:
-    """What the new log separates from ``main``. A webhook is a group too."""
+    """Yields remarks on what the new log separates from ``main``. A webhook is a group too."""
     webhooks = [one.removeprefix(GROUP_PREFIX) for one in split_groups if one.startswith(GROUP_PREFIX)]
     if groups := [one for one in split_groups if not one.startswith(GROUP_PREFIX)]:
         yield f"these groups stay in main, and get no messages of {name}: {', '.join(groups)}"
@@ -123,7 +123,7 @@ def _wait_started(client: Client, names: Sequence[str], timeout_s: float) -> Non
 
 
 def _has_started(client: Client, name: str) -> bool:
-    """A log has an era from the entry that founds it."""
+    """Whether the log ``name`` answers with an era. A log has an era from the entry that founds it."""
     with suppress(Unavailable, UnknownLog):
         return bool(client.log(name).ask("log_info")["era"])
     return False
@@ -151,7 +151,9 @@ def _row(route: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _usage(client: Client, name: str) -> dict[str, Any]:
-    """What the log's leader says. Without one, the log is listed all the same."""
+    """Returns the leader, size and limits of the log ``name``, as that leader reports them. Without one, the log is
+    listed all the same.
+    """
     try:
         info = client.log(name).ask("log_info")
     except (Unavailable, UnknownLog):

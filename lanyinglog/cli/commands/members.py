@@ -146,7 +146,9 @@ def _leave_logs(client: Client, node: str) -> None:
 
 
 def _leave_log(client: Client, name: str, node: str) -> Mapping[str, Any]:
-    """The log's own members change first, because it may need the node for that."""
+    """Removes ``node`` from the log ``name``, and returns the remaining members. The log's own members change first,
+    because it may need the node for that.
+    """
     is_there = any(route.name == name and node in route.nodes for route in client.logs())
     members = _left_by(client.log(name), node, is_there=is_there)
     client.ask("log_nodes", name=name, remove=node)

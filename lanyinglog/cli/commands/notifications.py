@@ -89,7 +89,9 @@ def why(user: str, id: str | None, client: Client, form: str) -> None:
 
 
 def _warn_of_unplanned(client: Client, form: str) -> None:
-    """The inbox lacks what the planner has not reached, so its newest entry may not be the one that is meant."""
+    """Warns if notifications are waiting for the planner. The inbox lacks what the planner has not reached, so its
+    newest entry may not be the one that is meant.
+    """
     try:
         waited_s = client.log(MAIN).ask("group_info", group=PLANNER_GROUP)["oldest_s"]
     except UnknownGroup:

@@ -32,7 +32,7 @@ _COLUMNS = ("id", "time", "topic", "notify_user", "reason")
 
 
 def _with_url(function: Callable[..., Any]) -> Any:
-    """``--database`` or ``--database-file``, passed as ``url``."""
+    """Adds ``--database`` and ``--database-file`` to a command, which gets the one that is given as ``url``."""
 
     @wraps(function)
     def callback(*, database: str | None, database_file: Path | None, **rest: Any) -> Any:

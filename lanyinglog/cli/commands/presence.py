@@ -61,7 +61,7 @@ def _online(changes: Presence) -> Iterator[PresenceChange]:
 
 
 def _follow(changes: Presence) -> Iterator[PresenceChange]:
-    """It notices a closed pipe while idle."""
+    """Yields each change of presence, for ever. It notices a closed pipe while idle."""
     while True:
         try:
             yield changes.next_change(_POLL_S)

@@ -114,14 +114,18 @@ class _Pusher:
 
 
 def _local_cluster_of(config: Path) -> Path | None:
-    """The settings of a local cluster's pusher name neither the nodes nor a certificate."""
+    """Returns the local cluster whose pusher has the settings ``config``, if any. The settings of a local cluster's
+    pusher name neither the nodes nor a certificate.
+    """
     cluster = config.resolve().parent.parent
     is_its_own = config.resolve() == LocalPusher(cluster).config_file and (cluster / STATE_FILE).exists()
     return cluster if is_its_own and "servers" not in read_toml(config) else None
 
 
 def _local_cluster_at(servers: tuple[Address, ...]) -> Path | None:
-    """A local cluster's nodes run in their own directories, which Linux shows. That finds the one of ``dev``, too."""
+    """Returns the directory of the local cluster that answers at ``servers``, if any. A local cluster's nodes run in
+    their own directories, which Linux shows. That finds the one of ``dev``, too.
+    """
     from lanyinglog.cli.survey import rows_at
 
     with suppress(LanyingError, OSError):
@@ -191,7 +195,9 @@ def _add_command(kind: str, found: type[Provider]) -> click.Command:
         _add(pusher, name, found, entry, form, may_replace=replace)
 
     def flag(word: str) -> str:
-        """A plug-in keeps its own option of that name."""
+        """Returns the flag for ``word``: ``--provider-WORD`` if a plug-in has its own option of that name, which it
+        keeps.
+        """
         return f"--provider-{word}" if any(one.flag == f"--{word}" for one in found.options) else f"--{word}"
 
     options = [_click_option(one) for one in found.options]
@@ -281,7 +287,9 @@ def _guard_kind(pusher: _Pusher, name: str, kind: str, own_kind: str | None, for
 
 
 def _note_kind(client: Client, name: str, kind: str, *, may_replace: bool) -> str | None:
-    """Returns the name's former kind, if it had another."""
+    """Records in the log that the provider ``name`` has ``kind``, unless it has another and not ``may_replace``.
+    Returns the name's former kind, if it had another.
+    """
     named = named_kind(client.table(SETUP_TABLE).get(kind_key(name), linearizable=True))
     is_announced = not _announced(client).get(name, {"removed": True}).get("removed")
     known = named.kind if named is not None else name if is_announced else None
@@ -303,7 +311,9 @@ def _other_kind(name: str, kind: str | None) -> ConfigError:
 def _guard_key(
     pusher: _Pusher, name: str, old: ProviderEntry | None, key: str, form: str, *, may_replace: bool
 ) -> str | None:
-    """The public key that browsers have subscribed with, if ``key`` differs. That is refused unless ``may_replace``."""
+    """Returns the public key that browsers have subscribed with, if ``key`` differs. That is refused unless
+    ``may_replace``.
+    """
     own, replaces = (None, None) if old is None else (_facts(name, old).get("public_key"), old.replaces)
     try:
         with pusher.client("json", _BRIEF_ANSWER_S) as client:
@@ -362,7 +372,9 @@ def remove(name: str, yes: bool, pusher: _Pusher, form: str) -> None:
 
 
 def _end_reservation(pusher: _Pusher, name: str, key: str) -> None:
-    """If this fails, the next key needs ``--replace``, and ``add`` says so."""
+    """Deletes the reservation of the public ``key`` for the provider ``name``. If this fails, the next key needs
+    ``--replace``, and ``add`` says so.
+    """
     with suppress(LanyingError), pusher.client("json", _BRIEF_ANSWER_S) as client:
         reserved = client.table(SETUP_TABLE).get(reservation_key(name), linearizable=True)
         if reserved is not None and json_object(reserved.value).get("public_key") == key:

@@ -186,7 +186,10 @@ def restore(
 
 
 def _warn_of_new_ca(config: NodeConfig, form: str) -> None:
-    """A backup has no certificates. But ``init`` names a CA after its cluster, and a restored one has a new name."""
+    """Warns if the restored node has a new CA, which the old cluster's clients lack.
+
+    A backup has no certificates. But ``init`` names a CA after its cluster, and a restored one has a new name.
+    """
     from lanyinglog.cli.certificates import is_made_for
 
     if config.tls is not None and is_made_for(config.tls.ca, config.cluster):

@@ -92,7 +92,9 @@ def _room_of(own: str | None, name: str | None, file: BinaryIO) -> str:
 
 
 def _warn_of_twins(names: Iterable[str], form: str) -> None:
-    """Some programs write ö as one character, and others as o and a mark."""
+    """Warns if two of ``names`` differ only in their Unicode normalisation. Some programs write ö as one character, and
+    others as o and a mark.
+    """
     first: dict[str, str] = {}
     for name in names:
         if not name.isascii() and (twin := first.setdefault(unicodedata.normalize("NFC", name), name)) != name:

@@ -81,7 +81,9 @@ def _changes(table: str, lines: Iterable[bytes]) -> Iterator[Change]:
 
 
 def _batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
-    """No batch has a key twice, so the result does not depend on where they end."""
+    """Yields ``changes`` in lists that each fit into a batch. No batch has a key twice, so the result does not depend
+    on where they end.
+    """
     batch: dict[bytes, Change] = {}
     size = 0
     for change in changes:
@@ -95,7 +97,9 @@ def _batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
 
 
 def _put_missing(client: Client, table: str, batch: list[Change]) -> int:
-    """Returns how many of the rows it has put. Conditions protect those that applications put meanwhile."""
+    """Puts those rows of ``batch`` that do not exist, and returns how many. Conditions protect those that applications
+    put meanwhile.
+    """
     while batch:
         keys = [change.key.decode() for change in batch]
         try:

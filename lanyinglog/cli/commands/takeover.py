@@ -144,7 +144,9 @@ def _user() -> str:
 
 @contextmanager
 def _as_owner(data: Path) -> Iterator[None]:
-    """Root acts as the owner of ``data``, or the node could not open the files that this command creates."""
+    """Makes root act as the owner of ``data`` for the block, or the node could not open the files that this command
+    creates.
+    """
     owner, user, group = data.stat(), os.geteuid(), os.getegid()
     if user == 0:
         os.setegid(owner.st_gid)

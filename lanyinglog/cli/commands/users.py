@@ -23,7 +23,7 @@ from lanyinglog.text.escaping import command
 from lanyinglog.text.text_files import read_text
 
 _WAIT_S = 10.0
-"""For a pusher, which may be starting, or taking over from another."""
+"""How long to wait for a pusher to apply a change. It may be starting, or taking over from another."""
 
 
 def _warn_of_unapplied(form: str) -> None:

@@ -47,7 +47,9 @@ _settings = stacked(
 
 
 def _parse_headers(given: Sequence[str]) -> dict[str, str]:
-    """No error quotes a header, because it may be a credential."""
+    """Parses the values of ``--header``, each ``NAME: VALUE`` or ``@FILE``, into a dictionary. No error quotes a
+    header, because it may be a credential.
+    """
     lines: list[str] = []
     for one in given:
         lines += filter(None, read_text(Path(one[1:])).splitlines()) if one.startswith("@") else [one]

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 CONCURRENCY_MAX = 1_024
 LEAVE_S_MAX = 5.0
-"""After the grace period, the time for handing jobs back to the leader."""
+"""How long a stopping worker has, after the grace period, to hand its jobs back to the leader."""
 
 
 @click.command(cls=Command)

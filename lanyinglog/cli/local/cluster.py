@@ -62,7 +62,9 @@ def idle_members(cluster: ClusterDirectory) -> list[LocalNode]:
 
 
 def warn_before_start(members: Sequence[LocalNode]) -> None:
-    """Names what ``members`` will start without. A taken MQTT port is no error, because most users need no MQTT."""
+    """Warns of the variables that ``members`` will ignore, and of those that will start without MQTT. A taken MQTT port
+    is no error, because most users need no MQTT.
+    """
     if not members:
         return
     of_command = _variables_of_command()
@@ -130,7 +132,9 @@ def wait_until_up(
     timeout_s: float,
     on_poll: survey.OnPoll = lambda rows, missing: None,
 ) -> Sequence[NodeRow | EdgeRow]:
-    """`survey.wait_until_ready` for ``cluster``. Raises `ProcessError` if a process in ``started`` exits."""
+    """Waits until ``cluster`` is ready, as `survey.wait_until_ready` does, and returns its rows. Raises `ProcessError`
+    if a process in ``started`` exits.
+    """
 
     def ask() -> Sequence[NodeRow | EdgeRow]:
         for member, process in started:

@@ -33,7 +33,9 @@ def inherited_settings(node_settings: Path, directory: Path, role: str, client: 
 
 
 def _own_tls(shared: dict[str, Any], source: Path, directory: Path, role: str, host: str) -> dict[str, Path]:
-    """Files that are there already are kept: the user has put them there, or an interrupted call."""
+    """Gives the new node or edge its own TLS files in ``directory``, and returns their paths by setting. Files that are
+    there already are kept: the user has put them there, or an interrupted call.
+    """
     from lanyinglog.cli.certificates import CA_FILE, CertificateAuthority
 
     own = dict(zip(TLS_KEYS, (directory / name for name in (f"{role}.pem", f"{role}.key", CA_FILE)), strict=True))

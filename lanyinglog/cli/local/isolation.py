@@ -19,7 +19,9 @@ from lanyinglog.net.address import CLIENT_LISTEN, Address
 
 
 def real_addresses(*, takes_all: bool) -> Callable[[Address], bool]:
-    """Returns whether a test must keep away from an address. Call it before the variables name the test's cluster."""
+    """Returns a function that says whether a test must keep away from an address. Call it before the variables name the
+    test's cluster.
+    """
     named = [CLIENT_LISTEN]
     with suppress(LanyingError, KeyError):  # no client connects by a variable that is invalid or unset
         named += parse_servers(os.environ[SERVER_VARIABLE])
@@ -54,7 +56,9 @@ def empty(cluster: TemporaryCluster) -> None:
 
 
 def _filters_in_use(client: sync.Client) -> set[str]:
-    """A purge is the slowest step, so only filters that match a message are returned. A table can't be purged."""
+    """Returns the filters to purge so that the cluster has no messages. A purge is the slowest step, so only filters
+    that match a message are returned. A table can't be purged.
+    """
     filters = set()
     for row in client.ask("topics")["rows"]:
         first_token = row["topic"].partition(".")[0]

@@ -17,7 +17,9 @@ from lanyinglog.text.text_files import read_text
 
 
 def update_member_lists(cluster: ClusterDirectory) -> None:
-    """Addresses, comments and other settings stay. For a file that it can't change, it says what to do."""
+    """Rewrites ``[peers]`` and ``[clients]`` in each node's settings, so that they list the members of ``cluster``.
+    Addresses, comments and other settings stay. For a file that it can't change, it says what to do.
+    """
     peers = {one.node: str(one.peer) for one in cluster.members}
     clients = {one.node: str(one.client) for one in cluster.members}
     for file in (one.config_file.resolve() for one in cluster.members):
@@ -34,7 +36,9 @@ def update_member_lists(cluster: ClusterDirectory) -> None:
 
 
 def with_members(text: str, table: str, addresses: Mapping[str, str], departed: Collection[str]) -> str:
-    """``text`` whose ``table`` has all names of ``addresses``, and none of ``departed``. Raises `ValueError`."""
+    """Returns the TOML ``text``, changed so that its ``table`` has all names of ``addresses``, and none of
+    ``departed``. Raises `ValueError`.
+    """
     settings = tomllib.loads(text)
     section = re.search(rf"(?m)^[ \t]*\[[ \t]*{table}[ \t]*\].*(\n(?![ \t]*\[).*)*", text)
     if section is None or not isinstance(listed := settings.get(table), dict):

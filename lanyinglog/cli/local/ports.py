@@ -31,7 +31,8 @@ from lanyinglog.net.address import (
 )
 
 BASE_PORTS = range(20_000, 30_000)
-"""Below the usual ephemeral ranges, which matters where ports can't be held."""
+"""The range from which a base port is chosen. It is below the usual ephemeral ranges, which matters where ports can't
+be held."""
 ATTEMPTS_MAX = 200
 
 

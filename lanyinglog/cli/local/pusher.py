@@ -25,7 +25,7 @@ from lanyinglog.push.http import json_object
 ALONE_S_MAX = 5.0
 """How long the pusher stays without a running node, so that it outlasts a quick restart of them all."""
 _STARTED = re.compile(rb'"event": "pusher_started"|\] pusher_started ')
-"""The event in either ``log_format``."""
+"""Matches the event ``pusher_started`` in a log line of either ``log_format``."""
 OF_NEW_CLUSTER = "why_for_old_clients = false  # only clients of 0.3.0 and earlier need it"
 LOCAL_SETTINGS = f"""\
 # The settings of this cluster's pusher: see docs/pusher.md.
@@ -62,7 +62,7 @@ class LocalPusher:
         return self.config_file
 
     def state(self) -> str:
-        """A line for people."""
+        """Returns a line for people that says whether the pusher runs, and where its log is."""
         pid = processes.running_pid(self.data)
         return f"pusher: {'not running' if pid is None else f'running (pid {pid})'}; its log is {self.log_file}"
 
@@ -74,7 +74,9 @@ class LocalPusher:
         return processes.launch(["pusher", "--dir", str(self.cluster), "--local"], self, tied=tied)
 
     def start_and_wait(self, *, timeout_s: float, tied: int | None = None) -> processes.Process | None:
-        """`start`, and then `processes.wait_until_ready`. The pusher has no port, so its log tells when it is ready."""
+        """Starts the pusher unless it runs, and waits until it is ready. The pusher has no port, so its log tells when
+        it is ready.
+        """
         lines = _NewLines(self.log_file)
 
         def has_started() -> bool:

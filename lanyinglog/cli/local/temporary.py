@@ -35,7 +35,8 @@ END_S_MAX = 10.0
 """How long a spawned program gets to exit after SIGTERM."""
 LOG_LINES = 20
 _LOGS_RESERVED = 4
-"""The ports of this many logs are reserved too. Further logs take ports that are free when they are created."""
+"""How many logs besides ``main`` have their ports reserved. Further logs take ports that are free when they are
+created."""
 
 
 class TemporaryCluster:
@@ -151,7 +152,7 @@ def _end(process: subprocess.Popen[Any]) -> None:
 
 @contextmanager
 def temporary_cluster(*, nodes: int = 1, pusher: bool = False) -> Iterator[TemporaryCluster]:
-    """A new running cluster of ``nodes`` nodes, optionally with a pusher."""
+    """Runs a new cluster of ``nodes`` nodes for the block, optionally with a pusher."""
     require_posix(LOCAL_CLUSTER)
     with ExitStack() as stack, ExitStack() as programs:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-test-")))

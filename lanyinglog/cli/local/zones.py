@@ -24,9 +24,11 @@ from lanyinglog.text.values import parse_duration
 
 DISTANCE_S_MAX = 2.0
 LOGS_PROXIED_MAX = 8
-"""A log's peers are at their node's address plus an offset, so the proxy needs ports for each log too."""
+"""The most logs besides ``main`` whose traffic the delay proxy carries. A log's peers are at their node's address plus
+an offset, so the proxy needs ports for each log too."""
 _PROXY_PORTS_MAX = 200
-"""With many zones it covers fewer logs, because some systems allow only 256 open files."""
+"""The number of ports up to which the delay proxy takes on further logs. With many zones it covers fewer logs, because
+some systems allow only 256 open files."""
 
 
 def parse_distance(_ctx: click.Context, param: click.Parameter, value: str | None) -> float:

@@ -85,11 +85,9 @@ UMask=0077
 [Install]
 WantedBy=multi-user.target
 """
-"""With ``KillMode=mixed`` only the main process gets SIGTERM, and it stops its children in order. SIGHUP can end a
-server only during its imports, and systemd would take that for a clean exit.
-
-glibc's resolver uses netlink. ``ProcSubset`` would hide ``/proc/stat`` from the process's metrics.
-"""
+"""The template of a systemd unit. With ``KillMode=mixed`` only the main process gets SIGTERM, and it stops its children
+in order. SIGHUP can end a server only during its imports, and systemd would take that for a clean exit. glibc's
+resolver uses netlink. ``ProcSubset`` would hide ``/proc/stat`` from the process's metrics."""
 _ARCHIVE_UNIT = _UNIT.replace("--config {settings}/{command}.toml", "run $ARCHIVE")
 _ARCHIVE_STATE = f"""\
 # See docs/archive.md. This file has a line such as ARCHIVE=s3://bucket/shop --keep 30d, and the credentials.
@@ -99,7 +97,8 @@ Environment=LANYINGLOG_TLS_CERT={SETTINGS}/pusher.pem LANYINGLOG_TLS_KEY={SETTIN
 Environment=LANYINGLOG_TLS_CA={SETTINGS}/{CA_FILE}
 ReadWritePaths=-/mnt/archive
 """
-"""The unit is installed but not enabled, because only the operator knows where the archive is."""
+"""The lines that only the archiver's systemd unit has. The unit is installed but not enabled, because only the operator
+knows where the archive is."""
 _RESTORE = f"""\
 # Arguments are those of restore: the absolute path of a backup, and options such as --drill.
 if test $# -gt 0; then
@@ -127,7 +126,7 @@ systemctl enable --now {{units}}
 
 @dataclass(frozen=True, slots=True)
 class PlannedEdge:
-    """``hosts`` are the names in its certificate."""
+    """An edge for which ``init`` writes a directory. ``hosts`` are the names in its certificate."""
 
     name: str
     client: Address
@@ -139,7 +138,7 @@ _Machine = TypeVar("_Machine", LocalNode, PlannedEdge)
 
 
 def parse_host(text: str) -> str:
-    """A host name or IP address at which a node can be reached. Raises `ConfigError`."""
+    """Parses a host name or IP address at which a node can be reached. Raises `ConfigError`."""
     host = text.strip().removeprefix("[").removesuffix("]").lower()
     if host.count(":") == 1 or "/" in host:
         raise ConfigError(f"{text!r} is not only a host: leave out the port, which --port sets, and any scheme")
@@ -223,7 +222,9 @@ def _write_files(cluster: ClusterDirectory, edges: Sequence[PlannedEdge], ca_fro
 
 
 def read_deployment(directory: Path) -> tuple[ClusterDirectory, list[PlannedEdge]]:
-    """The machines of a cluster on several, by the directories that have their names. Raises `ConfigError`."""
+    """Reads the nodes and edges of a cluster on several machines from the subdirectories that have their names. Raises
+    `ConfigError`.
+    """
     CertificateAuthority.load(directory)
     if is_cluster(directory):
         raise ConfigError(f"{directory} is on one machine: use cluster add --dir, or cluster start --edges")
@@ -273,7 +274,9 @@ def extend_deployment(
 
 
 def _renamed(machines: Sequence[_Machine], field: str, directory: Path, letter: str) -> list[_Machine]:
-    """``machines`` with the next free names. Those of ``n2.removed`` and ``n4.pem`` are not free."""
+    """Returns ``machines`` with the next free names, and directories to match. The names in ``n2.removed`` and
+    ``n4.pem`` are not free.
+    """
     matches = [re.match(rf"{letter}([0-9]+)\b", path.name) for path in directory.iterdir()]
     used = [int(found[1]) for found in matches if found]
     names = (f"{letter}{number}" for number in count(max(used, default=0) + 1))
@@ -333,7 +336,9 @@ def _environment(cluster: ClusterDirectory) -> str:
 
 
 def _listen_address(public: Address) -> Address:
-    """A machine's public address may be translated, and so not be one that it can bind."""
+    """Returns the address to listen at for ``public``: a wildcard with its port, unless it is on loopback. A machine's
+    public address may be translated, and so not be one that it can bind.
+    """
     if public.is_loopback:
         return public
     wildcard = "::" if ":" in public.host else "0.0.0.0"

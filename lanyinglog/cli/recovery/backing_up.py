@@ -28,7 +28,7 @@ _ALL_ENTRIES = (1 << 63) - 1
 
 @dataclass(frozen=True, slots=True)
 class BackupPlan:
-    """What holds for all logs of one backup."""
+    """The source and the options that all logs of one backup share."""
 
     source: Source
     made: str

@@ -30,7 +30,9 @@ _READ_BYTES = 4 << 20
 
 
 class BackupContents(NamedTuple):
-    """``summary`` has fields of the manifest. ``expires`` is when an age limit passes the oldest message, in ns."""
+    """What a replay finds in the backup of one log. ``summary`` has fields of the manifest. ``expires`` is when an age
+    limit passes the oldest message, in ns.
+    """
 
     summary: dict[str, int]
     logs: LogTable
@@ -97,7 +99,9 @@ def finish_trim(store: LmdbStore, commit: int) -> None:
 def print_summary(
     manifests: Sequence[Manifest], about: dict[str, Any], began: float, form: str, *, with_source: bool = False
 ) -> None:
-    """Prints one JSON object for each log, or a text. ``with_source`` adds the old cluster and node."""
+    """Prints what a backup or restore holds: one JSON object for each log, or a text. ``with_source`` adds the old
+    cluster and node.
+    """
     seconds = round(time.monotonic() - began, 2)
     if not output.is_table(form):
         for manifest in manifests:
@@ -122,7 +126,9 @@ def print_summary(
 
 
 def print_raw_summary(manifests: Sequence[Manifest | RawManifest], target: Path, began: float, form: str) -> None:
-    """Like `print_summary`, with null for what is not known."""
+    """Prints the summary of a raw backup, and a warning that it is raw. The JSON has the fields of `print_summary`,
+    with null for what is not known.
+    """
     seconds = round(time.monotonic() - began, 2)
     unknown = dict.fromkeys(one.name for one in fields(Manifest))
     for one in manifests:

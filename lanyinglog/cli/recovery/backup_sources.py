@@ -57,14 +57,15 @@ class BackupJob:
     content: Content
     """Replays the copy, and returns the counts for its manifest."""
     set_routes: Callable[[Routes], None]
-    """Takes the place of ``content`` for a raw backup, whose own routes can't be read."""
+    """Receives the cluster's routes in place of a call of ``content``, for a raw backup, whose own routes can't be
+    read."""
     commit_min: int
     """The entries up to this index are kept, as far as the node has them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Streamed:
-    """``--server`` alone: a node sends the log over its client port."""
+    """The source of a backup with ``--server`` alone: a node sends the log over its client port."""
 
     servers: Sequence[Address]
     node: str | None = None
@@ -131,7 +132,7 @@ class Streamed:
 
 @dataclass(frozen=True, slots=True)
 class FromData:
-    """``--data``: the log is copied from one node's data directory."""
+    """The source of a backup with ``--data``: the log is copied from one node's data directory."""
 
     data: Path
     servers: Sequence[Address] | None
@@ -169,7 +170,9 @@ class FromData:
 
 @dataclass(frozen=True, slots=True)
 class FromDirectory:
-    """``--dir``: the log is copied from the data directory of one member of a local cluster."""
+    """The source of a backup with ``--dir``: the log is copied from the data directory of one member of a local
+    cluster.
+    """
 
     directory: Path
     """The cluster's directory as the user spelt it, for messages."""
@@ -242,7 +245,9 @@ class FromDirectory:
 
 @dataclass(frozen=True, slots=True)
 class FromRaw:
-    """``--data`` names a raw backup: this release verifies it, and makes an ordinary backup of it."""
+    """The source of a backup whose ``--data`` names a raw backup: this release verifies that, and makes an ordinary
+    backup of it.
+    """
 
     backup: Path
 
@@ -317,7 +322,9 @@ def _note_left_out(manifest: Manifest) -> None:
 
 
 def _has_leader(ask_rows: _AskRows) -> bool:
-    """Without a leader, a running node may never learn that its last entries were acknowledged."""
+    """Whether the rows from ``ask_rows`` show a leader with a quorum. Without a leader, a running node may never learn
+    that its last entries were acknowledged.
+    """
     try:
         return has_quorum(ask_rows())
     except LanyingError:  # the backup is complete all the same

@@ -41,13 +41,15 @@ class LogBackup:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """``logs`` are those of the new cluster that come from the backup, ``main`` first. ``routes`` name their nodes."""
+    """What `restore_node` has restored. ``logs`` are those of the new cluster that come from the backup, ``main``
+    first. ``routes`` name their nodes.
+    """
 
     logs: Sequence[Manifest]
     routes: Sequence[LogRoute]
     push: RestoredPush
     expires: Mapping[str, int | None]
-    """For the logs of this node: see `BackupContents`."""
+    """For each log of this node, when an age limit passes its oldest message, in ns: see `BackupContents`."""
     expiring_tables: Sequence[str]
 
 
@@ -185,7 +187,9 @@ def _adopt(
     changes: Sequence[tuple[int, bytes]] = (),
     others: str = "",
 ) -> None:
-    """Begins a new era. Its id is derived from all inputs, and nodes with different ids reject each other."""
+    """Makes the copy in ``directory`` a log of the new cluster, by beginning a new era. The era's id is derived from
+    all inputs, and nodes with different ids reject each other.
+    """
     members = Members.of({name: str(address) for name, address in peers.items()})
     era = _era_id(f"{manifest.sha256} {identity.cluster} {members.encode().hex()}{others}")
     timestamp = manifest.last_timestamp + 1

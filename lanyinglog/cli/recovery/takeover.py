@@ -73,7 +73,9 @@ class OwnCopy:
 
 @dataclass(frozen=True, slots=True)
 class TakeoverPlan:
-    """``logs`` has ``main`` first. ``others`` are the peer addresses of the nodes that are removed."""
+    """The logs and members that a takeover will change. ``logs`` has ``main`` first. ``others`` are the peer addresses
+    of the nodes that are removed.
+    """
 
     config: NodeConfig
     logs: Sequence[OwnCopy]
@@ -138,7 +140,9 @@ def _ports(config: NodeConfig, log: OwnCopy) -> LogPorts:
 
 
 def find_survivors(plan: TakeoverPlan, timeout_s: float, *, fence: Collection[str] | None = None) -> SurvivorSurvey:
-    """Asks all other nodes. With ``fence``, it asks only those nodes, and fences them."""
+    """Asks all other nodes which copies of the logs they have. With ``fence``, it asks only those nodes, and fences
+    them.
+    """
     logs = {log.name: _ports(plan.config, log) for log in plan.logs}
     peers = {node: peer for node, peer in plan.others.items() if fence is None or node in fence}
     try:
@@ -174,7 +178,7 @@ def rivals(plan: TakeoverPlan, survivors: SurvivorSurvey) -> list[str]:
 
 
 def check_survivors(plan: TakeoverPlan, survivors: Sequence[SurvivingCopy], empty: Collection[str]) -> None:
-    """Raises unless this node has the best copy of each log, or should fetch it. Those in ``empty`` may lack."""
+    """Raises unless this node has the best copy of each log, or can fetch it. The logs in ``empty`` may be missing."""
     _check_is_best(plan, survivors)
     routes = plan.logs[0].machine.logs.routes
     for name in empty:
@@ -261,7 +265,7 @@ def _refusal(why: str, advice: str) -> BadRequest:
 
 
 def take_over(plan: TakeoverPlan, caller: Caller) -> int:
-    """Returns the id of the new era."""
+    """Makes this node the only member of each log, in a new era, and returns the id of that era."""
     config, era = plan.config, secrets.randbits(32)
     term = first_term(max(log.term for log in plan.logs), era)  # also above that of a lacking log, as that of main is
     write_marker(config.data / TAKEOVER_FILE)
@@ -299,7 +303,9 @@ def _changes_of_main(plan: TakeoverPlan, caller: Caller) -> list[tuple[int, byte
 
 
 def _renew_directory(config: NodeConfig, route: LogRoute) -> None:
-    """A copy from before this node left the log is kept, under another name."""
+    """Prepares a directory without data for the log of ``route``. A copy from before this node left the log is kept,
+    under another name.
+    """
     directory = config.data / route.name
     if (directory / DATA_FILE).exists():
         set_aside(directory, secrets.token_hex(8))  # an interrupted command may have set one aside already

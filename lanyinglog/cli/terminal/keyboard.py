@@ -100,7 +100,7 @@ def discard_unfinished_line() -> bool:
 
 @contextmanager
 def typed(changed: Callable[[str], None]) -> Iterator[KeyboardLines]:
-    """Reads standard input line by line, with a terminal in cbreak mode until the context exits."""
+    """Yields the `KeyboardLines` of standard input, with a terminal in cbreak mode until the context exits."""
     found = KeyboardLines(changed)
     try:
         before = termios.tcgetattr(STDIN)

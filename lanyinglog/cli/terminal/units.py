@@ -35,7 +35,7 @@ def parse_count(text: str) -> int:
 
 
 def counted(count: int, noun: str) -> str:
-    """Such as ``1 topic`` or ``2,000 topics``."""
+    """Returns ``count`` with ``noun`` in the singular or plural, such as ``1 topic`` or ``2,000 topics``."""
     if count == 1:
         return f"1 {noun}"
     return f"{count:,} {noun}s"

@@ -30,7 +30,9 @@ def check_topics(client: Client, *names: str | None) -> None:
 
 
 def check_key(client: Client, table: str, key: str, *, is_prefix: bool = False) -> None:
-    """`check_topics` for the key of a row, or for the start of keys."""
+    """Raises `BadTopic` for a ``key`` that no row of ``table`` has, if its escaped spelling has one. With
+    ``is_prefix``, ``key`` is the start of keys.
+    """
 
     def exists(one: str) -> bool:
         rows = client.table(table).page(one, limit=1, linearizable=True).rows

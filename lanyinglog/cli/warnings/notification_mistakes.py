@@ -25,7 +25,7 @@ _HOST_WITHOUT_SCHEME = re.compile(r"[\w-]+(\.[\w-]+)+([/?#]|$)")
 
 
 def mistakes_in_content(client: Client, fields: Mapping[str, Any]) -> list[str]:
-    """For the options of `content_options`."""
+    """Returns a warning for each likely mistake in ``fields``, which are the options of `content_options`."""
     overrides, url, mistakes = fields["overrides"], fields["url"], []
     if _HOST_WITHOUT_SCHEME.match(url or ""):
         mistakes.append(f"--url has no scheme, so it is a path on the app's own site. Did you mean https://{url}?")
@@ -67,7 +67,9 @@ def lacks_built_in(client: Client, provider: str) -> bool:
 
 
 def flaw_of_template(template: Template | None, content: Notification) -> str | None:
-    """What the receipt of ``content`` will say, unless its ``template`` changes first."""
+    """Returns why ``template`` can't render ``content``, or None if it can. The receipt will say the same, unless the
+    template changes first.
+    """
     if template is None:
         return f"there is no template {content.template}"
     try:
