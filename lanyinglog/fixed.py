@@ -24,7 +24,7 @@ else:
         return lambda cls: _with_methods(dataclass(cls, slots=slots, init=False, repr=False, eq=False))
 
     def _with_methods(cls: type) -> type:
-        compared = [one.name for one in fields(cls) if one.compare]
+        compared = [field.name for field in fields(cls) if field.compare]
         values = attrgetter(*compared) if compared else lambda _: ()
 
         def __init__(self: Any, /, *args: Any, **named: Any) -> None:
@@ -38,7 +38,7 @@ else:
             return hash(values(self))
 
         def __repr__(self: Any) -> str:
-            shown = (f"{one.name}={getattr(self, one.name)!r}" for one in fields(cls) if one.repr)
+            shown = (f"{field.name}={getattr(self, field.name)!r}" for field in fields(cls) if field.repr)
             return f"{type(self).__qualname__}({', '.join(shown)})"
 
         for method in (__init__, __eq__, __hash__, __repr__):
@@ -48,8 +48,8 @@ else:
 
     def _compiled_init(cls: type) -> Any:
         """The ``__init__`` that `dataclass` makes for a class with the fields of ``cls``."""
-        body = {"__annotations__": {one.name: one.type for one in fields(cls)}, "__doc__": cls.__name__}
-        body |= {one.name: copy(one) for one in fields(cls)}
+        body = {"__annotations__": {field.name: field.type for field in fields(cls)}, "__doc__": cls.__name__}
+        body |= {field.name: copy(field) for field in fields(cls)}
         if hasattr(cls, "__post_init__"):
             body["__post_init__"] = cls.__post_init__
         return dataclass(type(cls.__name__, (), body), repr=False, eq=False).__init__

@@ -69,7 +69,7 @@ def _key_as_text(key: MessageKey) -> str:
 
 
 def _insert_row(connection: Any, row: Mapping[str, object]) -> None:
-    packages = [one.__module__.partition(".")[0] for one in type(connection).__mro__]
+    packages = [base.__module__.partition(".")[0] for base in type(connection).__mro__]
     insert_into = f"INSERT INTO {TABLE_NAME} ({', '.join(row)}) VALUES"
     if "sqlalchemy" in packages and hasattr(connection, "execute"):
         if hasattr(connection, "flush"):

@@ -19,12 +19,12 @@ def collect_refusals(
     healths = [status.get("health") or {} for status in statuses]
     # Only what can have an answer is asked, so nodes of earlier releases and clusters without MQTT are left alone.
     is_asked = {
-        "mqtt_refusals": through_edge or any(one.get("mqtt", {}).get("refusals") for one in healths),
-        "edge_mqtt_refusals": through_edge or any(one.get("edges") for one in healths),
+        "mqtt_refusals": through_edge or any(health.get("mqtt", {}).get("refusals") for health in healths),
+        "edge_mqtt_refusals": through_edge or any(health.get("edges") for health in healths),
     }
     rows: list[dict[str, Any]] = []
     silent = {"the followers": "--server names an edge"} if through_edge else {}
-    silent |= {one["client"]: "it did not answer" for one in statuses if one.get("role") == "unreachable"}
+    silent |= {status["client"]: "it did not answer" for status in statuses if status.get("role") == "unreachable"}
     for verb in (verb for verb, wanted in is_asked.items() if wanted):
         try:
             answer = client.ask(verb)

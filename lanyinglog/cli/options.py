@@ -125,7 +125,7 @@ def _reject_misspelt(context: click.Context) -> None:
     """Raises `ConfigError` for an unknown variable whose name is close to one of this command's. Ignoring a typo could
     send the command to the wrong cluster.
     """
-    own = {str(one.envvar) for one in context.command.params if one.envvar}
+    own = {str(param.envvar) for param in context.command.params if param.envvar}
     unknown = [name for name in os.environ if name.startswith(ENVIRONMENT_PREFIX) and name not in own]
     if f"{ENVIRONMENT_PREFIX}URL" in unknown and f"{ENVIRONMENT_PREFIX}SERVER" in own - os.environ.keys():
         why = f"the cluster is chosen by --dir, --server or {ENVIRONMENT_PREFIX}SERVER"
@@ -146,7 +146,7 @@ def _warn_of_unused_tls(context: click.Context) -> None:
     typed = _typed_tls(context)[::2]
     if not typed:
         return
-    names = {one.name for one in context.command.params}
+    names = {param.name for param in context.command.params}
     if context.command.name in ("node", "edge"):
         own = "a node's" if context.command.name == "node" else "an edge's"
         why = f"the options for {own} own certificate go after the command"
@@ -162,8 +162,10 @@ def _warn_of_unused_tls(context: click.Context) -> None:
 def _typed_tls(context: click.Context) -> list[str]:
     """The TLS options given before the command, each followed by its value."""
     root = context.find_root()
-    typed = [one for one in root.command.params if str(one.name).startswith("tls_") and is_typed(root, str(one.name))]
-    return [word for one in typed for word in (one.opts[0], str(root.params[str(one.name)]))]
+    typed = [
+        param for param in root.command.params if str(param.name).startswith("tls_") and is_typed(root, str(param.name))
+    ]
+    return [word for param in typed for word in (param.opts[0], str(root.params[str(param.name)]))]
 
 
 def is_typed(context: click.Context, name: str) -> bool:
@@ -179,7 +181,7 @@ def warn_if_typed(name: str, why: str) -> None:
     """
     context = click.get_current_context()
     if is_typed(context, name):
-        flag = next(one.opts[0] for one in context.command.params if one.name == name)
+        flag = next(param.opts[0] for param in context.command.params if param.name == name)
         warn(f"{flag} is ignored: {why}", form=context.params.get("form") or "auto")
 
 
@@ -212,7 +214,7 @@ def advice_here(advice: str) -> str:
 
 def _variables(command: click.Command | None, context: click.Context) -> Iterator[str]:
     if command is not None:
-        yield from (str(one.envvar) for one in command.params if one.envvar)
+        yield from (str(param.envvar) for param in command.params if param.envvar)
     if isinstance(command, click.Group):
         for name in command.list_commands(context):
             yield from _variables(command.get_command(context, name), context)
@@ -263,7 +265,7 @@ def applies(context: click.Context, *names: str) -> str | None:
     for source in (ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT):
         given = [name for name in names if context.get_parameter_source(name) is source]
         if len(given) > 1:
-            known = {one.name: one for one in context.command.params if isinstance(one, click.Option)}
+            known = {param.name: param for param in context.command.params if isinstance(param, click.Option)}
             if source is ParameterSource.COMMANDLINE:
                 raise ConfigError(f"{' and '.join(known[name].opts[0] for name in given)} are mutually exclusive")
             variables = " and ".join(str(known[name].envvar) for name in given)

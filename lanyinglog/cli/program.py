@@ -205,7 +205,7 @@ def _usage_message(error: click.ClickException) -> str:
     if isinstance(error, click.NoSuchOption) and context is not None:
         if context.parent is None:
             return f"{error.format_message()} A command's options go after its name."
-        if any(error.option_name in one.opts for one in program.params):
+        if any(error.option_name in top_option.opts for top_option in program.params):
             return (
                 f"{error.option_name} goes before the command: lanyinglog {error.option_name} ... {context.info_name}"
             )

@@ -183,7 +183,8 @@ def info(store: ObjectStore, form: str) -> int:
     rows = []
     with _showing_progress(form) as progress, closing(RetryingStore(store, OUTAGE_S)) as retrying:
         folders = sorted(
-            archived_folders(retrying), key=lambda one: (one.log != MAIN, one.log, one.newest.made if one.newest else 0)
+            archived_folders(retrying),
+            key=lambda folder: (folder.log != MAIN, folder.log, folder.newest.made if folder.newest else 0),
         )
         while folders:  # only one folder's listing is in memory
             progress(f"listing {folders[0].path}")
@@ -205,8 +206,8 @@ def info(store: ObjectStore, form: str) -> int:
 
 def _described(folder: Folder) -> dict[str, Any]:
     periods, last = folder.coverage(), folder.last_known()
-    timed = [one for one in periods if one.start <= one.end]
-    gaps = [(one.end, following.start) for one, following in pairwise(timed)]
+    timed = [period for period in periods if period.start <= period.end]
+    gaps = [(period.end, following.start) for period, following in pairwise(timed)]
     if timed and periods[-1].last < last:
         gaps.append((timed[-1].end, time.time_ns()))
         # Not if only a new base is ahead, whose entries are still under way.
@@ -220,7 +221,7 @@ def _described(folder: Folder) -> dict[str, Any]:
         "until": utc_time(timed[-1].end) if timed else None,
         "gaps": [{"from": utc_time(start), "until": utc_time(end)} for start, end in gaps],
         "after_seq": periods[0].after_seq if periods else None,
-        "ahead_s": max((one.ahead // NS for one in periods), default=0),
+        "ahead_s": max((period.ahead // NS for period in periods), default=0),
         "bases": len(folder.bases),
         "bytes": folder.listed_bytes,
         "damage": folder.damage,
@@ -256,7 +257,7 @@ def extract(
     ):
         extraction = Extraction(retrying, aside, time=moment, seqs=seqs, era=era, skip=skip, progress=progress)
         logs = extraction.run()
-        manifests = [_finish(one, aside / one.folder.log, progress) for one in logs]
+        manifests = [_finish(rebuilt, aside / rebuilt.folder.log, progress) for rebuilt in logs]
         if not logs[0].routes:
             store_backup.move_into(aside, aside / MAIN)
     for warning in extraction.warnings:

@@ -106,7 +106,7 @@ def remove(name: str, yes: bool, client: Client, form: str, **source: Any) -> No
 @with_client()
 def list_audiences(client: Client, form: str) -> None:
     """List the audiences. Up to 10,000 members of each are counted."""
-    rows = [one._asdict() for one in client.audiences.list()]
+    rows = [listed._asdict() for listed in client.audiences.list()]
     if output.is_table(form):
         rows = [row | {"members": f"over {row['members']:,}"} if row["more"] else row for row in rows]
     output.print_rows(rows, ("audience", "members"), form=form, empty="no audiences")

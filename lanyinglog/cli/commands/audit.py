@@ -30,7 +30,7 @@ def audit(since: datetime | None, limit: int | None, log: str | None, connect: C
     rows: list[dict[str, Any]] = []
     errors: list[LanyingError] = []
     with connect() as client:
-        for name in [log] if log else [MAIN, *(one["name"] for one in client.ask("logs")["logs"])]:
+        for name in [log] if log else [MAIN, *(route["name"] for route in client.ask("logs")["logs"])]:
             try:
                 rows += [{"log": name, **row} for row in client.log(name).ask("audit", since=since_ns)["rows"]]
             except LanyingError as error:  # the other logs may say why this one is down
@@ -61,7 +61,9 @@ def _who(row: dict[str, Any]) -> str:
 
 
 def _what(row: dict[str, Any]) -> str:
-    given = {name: one for name, one in row["arguments"].items() if one is not None or row["operation"] == "log_set"}
+    given = {
+        name: value for name, value in row["arguments"].items() if value is not None or row["operation"] == "log_set"
+    }
     return " ".join(
-        [row["operation"], *(f"{name}={json.dumps(one, ensure_ascii=False)}" for name, one in given.items())]
+        [row["operation"], *(f"{name}={json.dumps(value, ensure_ascii=False)}" for name, value in given.items())]
     )

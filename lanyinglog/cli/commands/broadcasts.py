@@ -109,7 +109,7 @@ def info(id: str, client: Client, form: str) -> None:
     """Show a broadcast's content, its progress, its opens by variant, and its lift."""
     found, overall = client.broadcasts.info(id), client.broadcasts.lift()
     if not output.is_table(form):
-        content = [one.to_json() for one in found.content]
+        content = [notification.to_json() for notification in found.content]
         output.print_json(found.to_json() | {"overall_lift": overall.to_json(), "content": content})
         return
     for name, text in _lines(found, overall):
@@ -135,9 +135,11 @@ def _lines(info: BroadcastInfo, overall: LiftReport) -> Iterator[tuple[str, str]
     if len(info.variants) == 1:
         yield "title", info.variants[0].title
         yield from _content_lines(info.content[0])
-    for number, one in enumerate(info.variants if len(info.variants) > 1 else ()):
-        opens = f"{_opens(one.opened, one.users)}; in the trial {_opens(one.trial_opened, one.trial_users)}"
-        yield f"variant {number}", f"{one.title}{' (chosen)' if number == info.best else ''}: {opens}"
+    for number, variant in enumerate(info.variants if len(info.variants) > 1 else ()):
+        opens = (
+            f"{_opens(variant.opened, variant.users)}; in the trial {_opens(variant.trial_opened, variant.trial_users)}"
+        )
+        yield f"variant {number}", f"{variant.title}{' (chosen)' if number == info.best else ''}: {opens}"
         yield from _content_lines(info.content[number])
     if info.lift is not None:
         yield from _lift_lines("lift", info.lift)
@@ -171,7 +173,7 @@ def _opens(opened: int, users: int) -> str:
 def list_broadcasts(limit: int, client: Client, form: str) -> None:
     """List the broadcasts of the last 90 days, newest first."""
     found = client.broadcasts.list(limit=limit)
-    rows = [one.to_json() for one in found]
+    rows = [listed.to_json() for listed in found]
     if output.is_table(form):
         rows = [
             row | {"created": output.local_second(row["created"]), "title": row["variants"][0]["title"]} for row in rows

@@ -61,7 +61,9 @@ def _list_all(client: Client) -> tuple[list[dict[str, Any]], list[str]]:
     through_edge = any(status.get("edge") for status in statuses)
     answer = {"rows": [], "silent": {}} if through_edge else client.ask("clients")
     rows, silent = list(answer["rows"]), dict(answer["silent"])
-    for log in sorted({one["log"] for health in healths for one in health.get("logs", ()) if one["client"]}):
+    for log in sorted(
+        {process["log"] for health in healths for process in health.get("logs", ()) if process["client"]}
+    ):
         try:
             answer = client.log(log).ask("clients")
         except Unavailable as error:

@@ -31,7 +31,7 @@ def delayed() -> None:
 def list_delayed(filter_: str | None, limit: int | None, client: Client, form: str) -> None:
     """List the pending messages of all topics, or of those that match FILTER. The earliest comes first."""
     shown = output.local_time if output.is_table(form) else utc_time
-    rows = [{**one._asdict(), "time": shown(one.due)} for one in client.delayed(filter_, limit=limit)]
+    rows = [{**message._asdict(), "time": shown(message.due)} for message in client.delayed(filter_, limit=limit)]
     output.print_rows(rows, _COLUMNS, form=form, empty="no delayed messages", droppable=("bytes", "messages"))
 
 
@@ -41,7 +41,7 @@ def list_delayed(filter_: str | None, limit: int | None, client: Client, form: s
 def cancel(ids: tuple[str, ...], client: Client, form: str) -> int:
     """Cancel delayed messages. Exits with 1 if one was published first, or is unknown."""
     code = output.OK
-    for id in [check_delayed_id(one) for one in ids]:
+    for id in [check_delayed_id(given) for given in ids]:
         row = client.ask("delayed_cancel", id=id)
         output.print_result(row, _TEXTS[row["outcome"]].format(**row), form=form)
         if row["outcome"] != CancelOutcome.CANCELLED:

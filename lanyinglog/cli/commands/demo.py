@@ -66,7 +66,7 @@ def demo(file: Path | None, nodes: int, timeout_s: float) -> int:
 
 def _lines(file: Path | None) -> list[bytes]:
     files = [file] if file else sorted(Path(lanyinglog.__file__).parent.rglob("*.py"))
-    return [line for one in files for line in one.read_bytes().splitlines()]
+    return [line for path in files for line in path.read_bytes().splitlines()]
 
 
 def _publish_and_receive(
@@ -126,5 +126,5 @@ def _check_received(lines: Sequence[bytes], received: Sequence[Message]) -> int:
 
 def _shown(payload: bytes) -> str:
     text = payload.decode(errors="backslashreplace")
-    text = "".join(one if one.isprintable() else " " for one in text)
+    text = "".join(character if character.isprintable() else " " for character in text)
     return text if len(text) <= 90 else text[:87] + "..."

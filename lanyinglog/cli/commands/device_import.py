@@ -147,5 +147,5 @@ def _load(file: IO[str], *, without: set[int]) -> Iterator[list[dict[str, Any]]]
     file.seek(0)
     for line in file:
         devices = map(ImportedDevice._make, json.loads(line))
-        if kept := [one.to_json() for one in devices if not (without and hash(one.address) in without)]:
+        if kept := [device.to_json() for device in devices if not (without and hash(device.address) in without)]:
             yield kept

@@ -74,7 +74,7 @@ def count(filters: tuple[str, ...], after: tuple[int, ...], limit: int, client: 
     escaped_names.check_topics(client, *filters)
     seqs = dict(zip(filters, (after or (0,)) * len(filters), strict=False))
     counts = client.count_many(seqs, limit=limit)
-    rows = [{"filter": one, "after": seqs[one], "count": counts[one]} for one in filters]
+    rows = [{"filter": filter, "after": seqs[filter], "count": counts[filter]} for filter in filters]
     output.print_rows(rows, ("filter", "after", "count"), form=form)
     if limit in counts.values() and output.is_table(form):
         output.note(f"counting stopped at {limit}: raise --limit to count further")

@@ -34,7 +34,7 @@ def _table_and_keys(text: str) -> tuple[str, list[bytes]]:
 
 
 def _check_change_room(rights: Rights, room: str) -> None:
-    rights.check_table_write(ROOMS_TABLE, [one.key for one in removal(room, "anna")])
+    rights.check_table_write(ROOMS_TABLE, [change.key for change in removal(room, "anna")])
 
 
 _CHECKS: Mapping[str, Callable[[Rights, str], object]] = {

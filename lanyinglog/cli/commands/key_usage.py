@@ -75,7 +75,7 @@ def usage(name: str | None, user: str | None, client: Client, form: str) -> None
 @_USER
 @click.option(
     "--shared",
-    type=click.Choice([one.value for one in SharedRows]),
+    type=click.Choice([choice.value for choice in SharedRows]),
     help="For the rows of rooms and of --keep: disown keeps them without the user's name.  [keep]",
 )
 @click.option("--keep", multiple=True, metavar="NAME", help="A table or group that others use too. May be repeated.")
@@ -95,7 +95,7 @@ def free(
         known = {row[kind] for kind in ("table", "group") for row in client.ask(f"{kind}s")["rows"]}
         if unknown := set(keep) - known:
             raise ConfigError(f"--keep: there is no table or group {min(unknown)!r}")
-    given: dict[str, Any] = {one: value for one, value in (("shared", shared), ("keep", list(keep))) if value}
+    given: dict[str, Any] = {option: value for option, value in (("shared", shared), ("keep", list(keep))) if value}
     if not yes:
         held = [f"{row['limit']}: {row['held']:,}" for row in _usage(client, owner) if row["limit"] != "producers"]
         if held:

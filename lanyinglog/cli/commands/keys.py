@@ -144,7 +144,9 @@ def _print_rights(
     """Prints keys or a client's rights. Tables and push get a column only if used; older nodes report neither."""
     if output.is_table(form):
         for row in rows:
-            if row.get("rooms") is False and any("{room" in one for name in ROOM_KINDS for one in row.get(name) or ()):
+            if row.get("rooms") is False and any(
+                "{room" in right for name in ROOM_KINDS for right in row.get(name) or ()
+            ):
                 output.note(f"in {row['key']}, {{room}} is plain text: upgrade all nodes, and set its filters again")
         rows = [row | {name: _as_cell(row.get(name, ())) for name in _FILTERS} for row in rows]
         for row in rows:
@@ -242,7 +244,7 @@ def add(name: str, file: Path | None, public: Any, connect: Connect, form: str, 
 
 def _warn_if_for_users(row: dict[str, Any], form: str) -> None:
     if row.get("backend") and (
-        row["push"] or row.get("rooms") or any(USER in one for name in _FILTERS for one in row[name])
+        row["push"] or row.get("rooms") or any(USER in right for name in _FILTERS for right in row[name])
     ):
         effect = "with --backend, each of them can fill the shared limits and stop retention"
         signs = f"{USER}, {{room}}" if row.get("rooms") else USER
@@ -253,18 +255,18 @@ def _warn_of_strangers(row: dict[str, Any], form: str) -> None:
     """Warns of what all users of the key may read, unless it says who sees whom. Older nodes have no ``presence``."""
     if row.get("presence", ()) is not None or is_rule(row["key"]) or row["admin"] or row["backend"]:
         return
-    readable = [*row["subscribe"], *(TABLE_PREFIX + one for one in row["table_read"] if ":" not in one)]
-    if common := [one for one in readable if USER not in one and ROOM not in one]:
+    readable = [*row["subscribe"], *(TABLE_PREFIX + right for right in row["table_read"] if ":" not in right)]
+    if common := [right for right in readable if USER not in right and ROOM not in right]:
         hide = command_here("key set", row["key"], options=("--presence", _NONE))
         found = f"each user of {row['key']} can list the names of all who read {', '.join(common)}"
         output.warn(f"{found}. Choose such topics with --presence FILTER, or run: {hide}", form=form)
 
 
 def _warn_of_placeholders(given: dict[str, Any], form: str) -> None:
-    for right in (one for name in (*_FILTERS, "presence") for one in given.get(name, ())):
+    for right in (granted for name in (*_FILTERS, "presence") for granted in given.get(name, ())):
         if unknown := unknown_placeholder(right):
             output.warn(f"{unknown} in {right!r} is plain text: the user is {USER}, and the room {{room}}", form=form)
-    for right in (one for name in ("publish", "subscribe", "presence") for one in given.get(name, ())):
+    for right in (granted for name in ("publish", "subscribe", "presence") for granted in given.get(name, ())):
         if (meant := _from_mqtt(right)) is not None:
             rule = "rights are spelt with . * > where MQTT has / + #"
             output.warn(f"{right!r} does not cover that MQTT topic, because {rule}: write {meant!r}", form=form)
@@ -276,7 +278,7 @@ def _from_mqtt(right: str) -> str | None:
     if not tokens & {"+", "#"} and ("/" not in right or tokens & {"*", ">"}):
         return None
     for separated in (right, right.replace(".", "/")) if "/" in right else (right.replace(".", "/"),):
-        levels = [{"*": "+", ">": "#"}.get(one, one) for one in separated.split("/")]
+        levels = [{"*": "+", ">": "#"}.get(level, level) for level in separated.split("/")]
         with suppress(PacketError):
             return log_filter("/".join(levels)).pattern
     return None
@@ -306,7 +308,9 @@ def _key_set(content: bytes, name: str) -> dict[str, str]:
         read_jwks(content)
     except BadRequest as error:
         raise ConfigError(f"cannot use {name}: {error.message}") from None
-    without_chains = json.loads(content, object_hook=lambda one: {name: one[name] for name in one if name != "x5c"})
+    without_chains = json.loads(
+        content, object_hook=lambda fields: {name: fields[name] for name in fields if name != "x5c"}
+    )
     return {"jwks": json.dumps(without_chains)}
 
 
@@ -335,10 +339,12 @@ def _write(file: Path, private: str) -> None:
 
 def _given(rights: dict[str, Any]) -> dict[str, Any]:
     """The permission options that were given. A single empty filter means an empty list."""
-    cleaned = {name: [one for one in value if one] if name in _FILTERS else value for name, value in rights.items()}
+    cleaned = {
+        name: [filter for filter in value if filter] if name in _FILTERS else value for name, value in rights.items()
+    }
     given: dict[str, Any] = {name: value for name, value in cleaned.items() if rights[name] not in (None, ())}
     if (filters := given.get("presence")) is not None:
-        given["presence"] = [one for one in filters if one.lower() not in ("", _NONE)]
+        given["presence"] = [filter for filter in filters if filter.lower() not in ("", _NONE)]
         if 0 < len(given["presence"]) < len(filters):
             raise ConfigError(f"--presence takes either filters or {_NONE}, not both")
     if (jwks := given.pop("jwks", None)) is not None:
@@ -356,7 +362,7 @@ def _with_room_changes(given: dict[str, Any], known: dict[str, Any]) -> dict[str
     if everywhere is None and roles is None:
         return given
     read, write = (
-        given.get(name, [one for one in known.get(name, ()) if not _is_to_rooms(one)])
+        given.get(name, [right for right in known.get(name, ()) if not _is_to_rooms(right)])
         for name in ("table_read", "table_write")
     )
     whole = [ROOMS_TABLE] if everywhere else []
@@ -377,9 +383,9 @@ def change(name: str, client: Client, form: str, **rights: Any) -> None:
     given = _given(rights)
     known: dict[str, Any] = {}
     if given.keys() & {"change_rooms", "change_rooms_as", "table_write"}:
-        known = next((one for one in client.ask("keys")["rows"] if one["key"] == name), {})
+        known = next((listed for listed in client.ask("keys")["rows"] if listed["key"] == name), {})
     row = client.ask("key_set", key=name, **_with_room_changes(given, known))
-    before, after = (any(map(_is_to_rooms, one.get("table_write", ()))) for one in (known, row))
+    before, after = (any(map(_is_to_rooms, key_row.get("table_write", ()))) for key_row in (known, row))
     if before and not after and rights["change_rooms"] is None and not rights["change_rooms_as"]:
         output.warn("--table-write has replaced the right to change rooms: give that option again", form=form)
     _print_rights([row], _COLUMNS, form=form)
@@ -466,8 +472,8 @@ def token(
     check_user(user)
     given: dict[str, Any] = _given(dict(narrower))
     for kind, filters in given.items():
-        for one in filters:
-            (check_right if kind in TABLE_RIGHTS else check_filter)(one)
+        for right in filters:
+            (check_right if kind in TABLE_RIGHTS else check_filter)(right)
     name = file.stem if name is None else name
     if is_rule(name):
         raise ConfigError(f"{name} is a certificate rule, which signs no tokens: choose a key with --key")

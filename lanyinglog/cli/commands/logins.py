@@ -87,7 +87,7 @@ def _known_key(client: Client, key: str) -> dict[str, Any]:
 def _explain_topics(name: str, key: dict[str, Any]) -> None:
     """Prints the login's rights as its device has to spell them."""
     for kind in ("publish", "subscribe"):
-        filters = ", ".join(_mqtt_filter(one.replace(USER, topic_token(name))) for one in key[kind])
+        filters = ", ".join(_mqtt_filter(pattern.replace(USER, topic_token(name))) for pattern in key[kind])
         output.note(f"{name!r} may {kind} to: {filters or 'nothing'}")
 
 
@@ -114,7 +114,7 @@ def import_logins(file: Path, key: str, plain: bool, cost: Any, connect: Connect
     summary = f"logins imported for the key {key}: {done.imported:,}; existing ones among them: {done.replaced:,}"
     output.print_result({"key": key, **done._asdict()}, summary, form=form)
     escaped = [name for name in names if topic_token(name) != name]
-    if escaped and any(USER in one for one in (*rights["publish"], *rights["subscribe"])):
+    if escaped and any(USER in right for right in (*rights["publish"], *rights["subscribe"])):
         example = f"{escaped[0]!r} is {topic_token(escaped[0])}"
         output.warn(f"{USER} escapes {len(escaped):,} of the names in topics: {example}. See login list", form=form)
 
@@ -124,7 +124,7 @@ def import_logins(file: Path, key: str, plain: bool, cost: Any, connect: Connect
 @with_client()
 def list_logins(key: str | None, client: Client, form: str) -> None:
     """List the logins. IN_TOPICS is what {sub} stands for."""
-    rows = [one._asdict() for one in client.logins.list(key=key)]
+    rows = [listed._asdict() for listed in client.logins.list(key=key)]
     output.print_rows(rows, ("name", "key", "in_topics", "cost", "imported"), form=form, empty="no logins yet")
     if missing := {row["key"] for row in rows} - {row["key"] for row in client.ask("keys")["rows"]}:
         output.warn(f"the logins of removed keys are refused: {', '.join(sorted(missing))}", form=form)

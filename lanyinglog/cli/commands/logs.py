@@ -65,10 +65,10 @@ def create(
     messages yet, unless --purge deletes those. Neither the topics nor the number of parts can change later.
     """
     arguments = {key: rest[key] for key in ("parts", "replicas", "port_offset")} | limits_in(rest)
-    arguments |= {"nodes": nodes and [parse_node_id("--nodes", one.strip()) for one in nodes.split(",")]}
+    arguments |= {"nodes": nodes and [parse_node_id("--nodes", node.strip()) for node in nodes.split(",")]}
     arguments |= {"purge": True} if rest["purge"] else {}  # earlier releases refuse the argument
-    for one in filter(_MQTT_WILDCARD.search, filters):
-        output.warn(f"{one} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", form=form)
+    for pattern in filter(_MQTT_WILDCARD.search, filters):
+        output.warn(f"{pattern} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", form=form)
     with connect(servers, timeout_s=timeout_s, form=form) as client:
         answer = client.ask("log_create", name=name, filters=list(filters), dry_run=dry_run, **arguments)
         names = [row["name"] for row in answer["logs"]]
@@ -88,8 +88,8 @@ def create(
 
 def _remarks(name: str, split_groups: Sequence[str]) -> Iterator[str]:
     """Yields remarks on what the new log separates from ``main``. A webhook is a group too."""
-    webhooks = [one.removeprefix(GROUP_PREFIX) for one in split_groups if one.startswith(GROUP_PREFIX)]
-    if groups := [one for one in split_groups if not one.startswith(GROUP_PREFIX)]:
+    webhooks = [group.removeprefix(GROUP_PREFIX) for group in split_groups if group.startswith(GROUP_PREFIX)]
+    if groups := [group for group in split_groups if not group.startswith(GROUP_PREFIX)]:
         yield f"these groups stay in main, and get no messages of {name}: {', '.join(groups)}"
     if webhooks:
         yield f"these webhooks go on, but get the messages of {name} in no order with others: {', '.join(webhooks)}"
@@ -106,11 +106,11 @@ def _wait_started(client: Client, names: Sequence[str], timeout_s: float) -> Non
     deadline = time.monotonic() + timeout_s
     waiting = list(names)
     while waiting := [name for name in waiting if not _has_started(client, name)]:
-        reports = [(node, one) for node, one in _process_reports(client) if one["log"] in waiting]
-        failed = [(node, one) for node, one in reports if one["state"] != "running" and one["why"]]
-        lasting = [(node, one) for node, one in failed if one["restarts"] >= _FAILURES_MAX]
+        reports = [(node, report) for node, report in _process_reports(client) if report["log"] in waiting]
+        failed = [(node, report) for node, report in reports if report["state"] != "running" and report["why"]]
+        lasting = [(node, report) for node, report in failed if report["restarts"] >= _FAILURES_MAX]
         if lasting or time.monotonic() > deadline:
-            whys = "; ".join(f"{one['log']} on {node}: {one['why']}" for node, one in (lasting or failed)[:3])
+            whys = "; ".join(f"{report['log']} on {node}: {report['why']}" for node, report in (lasting or failed)[:3])
             error = Unavailable(
                 f"{' and '.join(waiting)} was created, but has not started: {whys or 'not all of its nodes answer'}"
             )
@@ -133,7 +133,7 @@ def _process_reports(client: Client) -> list[tuple[str, Mapping[str, Any]]]:
     """What each node that answers says about the processes of its logs."""
     with suppress(Unavailable):
         rows = client.status()
-        return [(row["node"], one) for row in rows for one in row.get("health", {}).get("logs", ())]
+        return [(row["node"], report) for row in rows for report in row.get("health", {}).get("logs", ())]
     return []
 
 
@@ -194,6 +194,6 @@ def remove(name: str, yes: bool, servers: tuple[Address, ...], timeout_s: float,
         client.ask("log_remove", name=name, id=parts[0].id if parts else None)
     names, deadline = {route.name for route in parts}, time.monotonic() + _GONE_S
     with _impatient(servers) as client:
-        while any(one["log"] in names for _, one in _process_reports(client)) and time.monotonic() < deadline:
+        while any(report["log"] in names for _, report in _process_reports(client)) and time.monotonic() < deadline:
             time.sleep(_POLL_S)
     output.print_result({"log": name, "removed": True}, f"removed the log {name}", form=form)

@@ -200,7 +200,7 @@ def _leader_in(rows: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
 def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[str, Any]:
     found = open_cluster(directory)
     _require_leader(lambda: survey.ask_local(found, is_brief=True)[1], timeout_s, directory=directory)
-    member = next((one for one in found.members if one.is_to_join), None)  # an earlier call was interrupted
+    member = next((listed for listed in found.members if listed.is_to_join), None)  # an earlier call was interrupted
     if member is None:
         found, member = add_member(found)
     if not processes.is_claimed(member.data):
@@ -209,7 +209,7 @@ def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[s
         process = processes.spawn(member)
         _wait_until_it_answers(member, process, timeout_s)
     update_member_lists(found)
-    others = [one.client for one in processes.running(found.members) if one is not member]
+    others = [running.client for running in processes.running(found.members) if running is not member]
     with connect(others, timeout_s=timeout_s, form=form) as client:
         members = _join_cluster(client, member.node, str(member.peer), timeout_s)
     member.mark_joined()
@@ -296,8 +296,8 @@ def _progress(rows: Sequence[Mapping[str, Any]], node: str) -> str:
 
 def _print(members: Mapping[str, Any], form: str, log: str | None = None) -> None:
     rows = [
-        {"node": name, "peer": one["peer"], "role": "voter" if one["votes"] else "learner"}
-        for name, one in sorted(members.items())
+        {"node": name, "peer": member["peer"], "role": "voter" if member["votes"] else "learner"}
+        for name, member in sorted(members.items())
     ]
     if log is None:
         output.print_rows(rows, COLUMNS, form=form)

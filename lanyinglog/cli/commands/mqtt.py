@@ -38,7 +38,9 @@ def list_sessions(only_refusals: bool, connect: Connect, form: str) -> None:
             sessions = client.ask("mqtt_sessions")["rows"]
     with connect(timeout_s=_ANSWER_S, form="json") as client:
         statuses = client.status()
-        refusals, silent = collect_refusals(client, statuses, through_edge=any(one.get("edge") for one in statuses))
+        refusals, silent = collect_refusals(
+            client, statuses, through_edge=any(status.get("edge") for status in statuses)
+        )
     refusals = [row | {"remedy": advice_here(row["remedy"])} for row in refusals]
     if only_refusals:
         _print_refusals(refusals, form)
@@ -62,8 +64,8 @@ def _print_refusals(refusals: Sequence[Mapping[str, Any]], form: str) -> None:
 
 def _print_sessions(sessions: Sequence[Mapping[str, Any]], refusals: Sequence[Mapping[str, Any]], form: str) -> None:
     by_name: dict[tuple[str, str], list[Mapping[str, Any]]] = {}
-    for one in refusals:
-        by_name.setdefault((one["owner"], one["client_id"]), []).append(one)
+    for refusal in refusals:
+        by_name.setdefault((refusal["owner"], refusal["client_id"]), []).append(refusal)
     rows = [{**row, "refusals": by_name.get((row["owner"], row["client_id"]), [])} for row in sessions]
     for row in rows:
         row["note"] = _note(row)
@@ -82,7 +84,7 @@ def _note(session: Mapping[str, Any]) -> str:
         f"retention gaps: {session['gaps']}": session["gaps"],
         f"unfinished at QoS 2: {session['unfinished']}": session["unfinished"],
         "has a will": session["will"],
-        f"refusals: {sum(one['count'] for one in session['refusals'])}": session["refusals"],
+        f"refusals: {sum(refusal['count'] for refusal in session['refusals'])}": session["refusals"],
     }
     return ", ".join(text for text, applies in notes.items() if applies)
 

@@ -109,11 +109,11 @@ def category() -> None:
 
 
 def _parse_vendor(_ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> list[tuple[str, ...]]:
-    found = [re.fullmatch(r"([^.=]+)\.([^=]+)=(.*)", one.strip(), re.DOTALL) for one in given]
+    found = [re.fullmatch(r"([^.=]+)\.([^=]+)=(.*)", text.strip(), re.DOTALL) for text in given]
     if None in found:
         wrong = given[found.index(None)]
         raise click.BadParameter(f"write it like xiaomi.channel_id=1042, not {wrong!r:.99}", param=param)
-    return [one.groups() for one in found if one]
+    return [match.groups() for match in found if match]
 
 
 @category.command(name="set", cls=Command)
@@ -133,8 +133,10 @@ def _parse_vendor(_ctx: click.Context, param: click.Parameter, given: tuple[str,
 @with_client()
 def set_category(name: str, vendor: list[tuple[str, str, str]], client: Client, form: str, **given: Any) -> None:
     """Set rules of the category NAME, and keep its other rules. An empty value, as in --cap "", removes one."""
-    known = next((one for one in client.push.categories() if one.name == name), Category(name))
-    rules = known.to_json() | {rule: None if one == "" else one for rule, one in given.items() if one is not None}
+    known = next((listed for listed in client.push.categories() if listed.name == name), Category(name))
+    rules = known.to_json() | {
+        rule: None if setting == "" else setting for rule, setting in given.items() if setting is not None
+    }
     if given["quiet"] and given["zone"] is None and known.zone == "UTC":
         rules["zone"] = None  # nobody may have chosen it, and the client warns of that
     rules["vendor"] = {provider: dict(settings) for provider, settings in known.vendor.items()}
@@ -187,15 +189,15 @@ def strict(state: str | None, client: Client, form: str) -> None:
 
 
 def _print_categories(categories: list[Category], form: str) -> None:
-    rows = [one.to_json() | (_as_typed(one) if output.is_table(form) else {}) for one in categories]
+    rows = [listed.to_json() | (_as_typed(listed) if output.is_table(form) else {}) for listed in categories]
     rare = [rule for rule in ("ignore_quiet", "vendor") if any(getattr(known, rule) for known in categories)]
     columns = (*_CATEGORY_COLUMNS, *rare)
     output.print_rows(rows, columns, form=form, empty="no categories")
 
 
-def _as_typed(one: Category) -> dict[str, object]:
+def _as_typed(listed: Category) -> dict[str, object]:
     vendor = [
-        f"{provider}.{key}={value}" for provider, settings in one.vendor.items() for key, value in settings.items()
+        f"{provider}.{key}={value}" for provider, settings in listed.vendor.items() for key, value in settings.items()
     ]
-    quiet = None if one.quiet is None else str(one.quiet)
-    return {"quiet": quiet, "ignore_quiet": one.ignore_quiet, "vendor": " ".join(vendor) or None}
+    quiet = None if listed.quiet is None else str(listed.quiet)
+    return {"quiet": quiet, "ignore_quiet": listed.ignore_quiet, "vendor": " ".join(vendor) or None}

@@ -91,7 +91,7 @@ def run(url: str, servers: tuple[Address, ...], directory: Path | None, **option
     require_posix("outbox run")
     from lanyinglog.pusher import process
 
-    options["servers"] = [str(one) for one in servers] if directory is None else open_cluster(directory).servers
+    options["servers"] = [str(server) for server in servers] if directory is None else open_cluster(directory).servers
     if (tls := tls_options.files()) is not None:
         options |= zip(TLS_KEYS, tls.paths, strict=True)
     settings = load_pusher_settings(None, options, log_format=exported_log_format())

@@ -190,7 +190,11 @@ def _add_command(kind: str, found: type[Provider]) -> click.Command:
                 ForwardProxy.parse(proxy)
         except ValueError as error:
             raise ConfigError(str(error)) from None
-        settings = {one.name: _setting(one, value) for one in found.options if (value := given[f"own_{one.name}"])}
+        settings = {
+            own_option.name: _setting(own_option, value)
+            for own_option in found.options
+            if (value := given[f"own_{own_option.name}"])
+        }
         entry = ProviderEntry(settings, rate, kind=None if name == kind else kind, proxy=proxy)
         _add(pusher, name, found, entry, form, may_replace=replace)
 
@@ -198,9 +202,11 @@ def _add_command(kind: str, found: type[Provider]) -> click.Command:
         """Returns the flag for ``word``: ``--provider-WORD`` if a plug-in has its own option of that name, which it
         keeps.
         """
-        return f"--provider-{word}" if any(one.flag == f"--{word}" for one in found.options) else f"--{word}"
+        return (
+            f"--provider-{word}" if any(own_option.flag == f"--{word}" for own_option in found.options) else f"--{word}"
+        )
 
-    options = [_click_option(one) for one in found.options]
+    options = [_click_option(own_option) for own_option in found.options]
     rate_help = f"The most devices that one pusher sends to in a second.  [{found.limits.rate_per_s}]"
     options.append(click.option("--rate", type=Count(1, RATE_MAX), metavar="N", help=rate_help))
     proxy_help = "Connect through this forward proxy: http://[USER:PASSWORD@]HOST:PORT."
@@ -419,7 +425,7 @@ def list_providers(pusher: _Pusher, form: str) -> None:
             announced = {name: row for name, row in _announced(client).items() if not row.get("removed")}
             kinds = kinds_in(client.table(SETUP_TABLE).scan(KIND_PREFIX)) | kinds
             reports = client.table(STATUS_TABLE).scan(report_prefix("provider"))
-            statuses = {one.name: one for one in merge(reports, time.time())}
+            statuses = {report.name: report for report in merge(reports, time.time())}
     except LanyingError as error:
         if not is_local:
             raise
@@ -460,7 +466,7 @@ def _row(name: str, facts: Mapping[str, Any], statuses: Mapping[str, DeliverySta
         "detail": facts.get("error") or status.detail or "; ".join(map(str, status.quotas)) or last_answer,
         **{word: status.counts.get(word, 0) for word in ("sent", "retried", "failed", "gone", "expired", "held")},
         **{key: getattr(status, key) for key in ("success_rate", "delay_p50_s", "delay_p99_s", "answers")},
-        "quotas": [one.to_json() for one in status.quotas],
+        "quotas": [quota.to_json() for quota in status.quotas],
         "settings": {key: value for key, value in facts.items() if key not in ("source", "error", FINGERPRINT)},
     }
 
@@ -520,7 +526,7 @@ def test(
 
 def _category(pusher: _Pusher, name: str, form: str) -> Category:
     with pusher.client(form, _ANSWER_S) as client:
-        categories = {one.name: one for one in client.push.categories()}
+        categories = {category.name: category for category in client.push.categories()}
     if name not in categories:
         raise ConfigError(f"there is no category {name!r:.99}: there are {', '.join(categories) or 'none'}")
     return categories[name]

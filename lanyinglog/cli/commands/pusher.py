@@ -51,7 +51,7 @@ def pusher(
     """
     options["allow_networks"] = allow_networks or None
     if applies(click.get_current_context(), "directory", "servers") == "servers":
-        options["servers"] = [str(one) for one in servers]
+        options["servers"] = [str(server) for server in servers]
     is_wanted = None
     with ExitStack() as stack:
         if directory is not None:

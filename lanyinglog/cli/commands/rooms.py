@@ -143,7 +143,7 @@ def add(
     listed = {
         (own, check_user(user)): role if its_role is None else its_role for (own, user), its_role in listed.items()
     }
-    new_roles = {member: one for member, one in listed.items() if one is not None or not replace}
+    new_roles = {member: new_role for member, new_role in listed.items() if new_role is not None or not replace}
     for concern, remedy in _concerns(client, new_roles):
         if remedy and source["file"] is not None and not any_role:
             raise BadRequest(f"nothing was changed: {concern}. {remedy}")
@@ -171,9 +171,9 @@ def _replace(client: Client, listed: _Roles, form: str, *, dry_run: bool, yes: b
     if not (dry_run or yes):
         planned = changes(dry_run=True)
         if gone := [
-            f"{one['user']!r} ({one['role'] or 'member'} of {one['room']})"
-            for one in planned
-            if one["change"] == "removed"
+            f"{change['user']!r} ({change['role'] or 'member'} of {change['room']})"
+            for change in planned
+            if change["change"] == "removed"
         ]:
             shown = ", ".join(gone[:_SHOWN_MAX]) + ", and more, which --dry-run lists" * (len(gone) > _SHOWN_MAX)
             output.confirm(f"Add or change {len(planned) - len(gone):,}, and remove {len(gone):,}: {shown}?")
@@ -188,7 +188,7 @@ def _concerns(client: Client, listed: _Roles) -> Iterator[tuple[str, str | None]
     named, as_written = _roles_in_keys(client), "Correct the list, or say --any-role"
     unknown = sorted({role for role in listed.values() if role} - named) if named else []
     if unknown:
-        is_misspelt = not {one.lower() for one in named}.isdisjoint(map(str.lower, unknown))
+        is_misspelt = not {known_role.lower() for known_role in named}.isdisjoint(map(str.lower, unknown))
         concern = f"no key names the role {', '.join(unknown):.200}, only {', '.join(sorted(named)):.200}"
         yield concern, as_written if is_misspelt else None
     losses = {
@@ -217,7 +217,7 @@ def _roles_in_keys(client: Client) -> set[str]:
 
 def _roles_held(client: Client, members: Iterator[tuple[str, str]]) -> Iterator[tuple[tuple[str, str], str]]:
     with suppress(Forbidden):  # a certificate's rule may allow only to write
-        while by_key := {membership_keys(*one)[1]: one for one in islice(members, MEMBERSHIPS_AT_ONCE_MAX)}:
+        while by_key := {membership_keys(*member)[1]: member for member in islice(members, MEMBERSHIPS_AT_ONCE_MAX)}:
             rows = client.table(ROOMS_TABLE).get_many(by_key, linearizable=True)
             yield from ((by_key[key], role) for key, row in rows.items() if (role := role_in(row.value)))
 
@@ -273,6 +273,6 @@ def list_rooms(user: str | None, client: Client, form: str) -> None:
         output.print_rows(rows, ("room", "role"), form=form, empty="no rooms")
         return
     found = map(member_in, client.table(ROOMS_TABLE).scan(BY_ROOM, linearizable=True))
-    counts = Counter(one.room for one in found if one is not None)
+    counts = Counter(member.room for member in found if member is not None)
     counted = [{"room": name, "members": count} for name, count in sorted(counts.items())]
     output.print_rows(counted, ("room", "members"), form=form, empty="no rooms")

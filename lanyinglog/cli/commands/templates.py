@@ -43,7 +43,9 @@ def set_template(
     form: str,
 ) -> None:
     """Set texts of the template NAME in one language, and keep the rest. An empty value removes one."""
-    texts: dict[str, object] = {key: one or None for key, one in (("title", title), ("body", body)) if one is not None}
+    texts: dict[str, object] = {
+        key: text or None for key, text in (("title", title), ("body", body)) if text is not None
+    }
     if actions:
         texts["actions"] = _removing_empty(actions)
     if language is None and (texts or default or not vendor_ids):
@@ -57,7 +59,9 @@ def set_template(
         name, languages, default=language if default else None, vendor_ids=_removing_empty(vendor_ids or {})
     )
     _print_template(changed, form)
-    if before is not None and (added := [one for one in changed.placeholders if one not in before.placeholders]):
+    if before is not None and (
+        added := [argument for argument in changed.placeholders if argument not in before.placeholders]
+    ):
         change = f"the argument {', '.join(added)} to {name}, which had {', '.join(before.placeholders) or 'none'}"
         mistakes.append(f"this adds {change}: notifications without it will fail, in every language")
     for mistake in (*mistakes, *broken_broadcasts(client, name, changed)):
@@ -73,7 +77,7 @@ def _removing_empty(pairs: dict[str, str]) -> dict[str, str | None]:
 def list_templates(client: Client, form: str) -> None:
     """List the templates, with their languages and arguments."""
     found = client.templates.list()
-    rows = [one.described() for one in found]
+    rows = [listed.described() for listed in found]
     if output.is_table(form):
         rows = [row | {name: ", ".join(row[name]) for name in ("languages", "arguments")} for row in rows]
     output.print_rows(rows, ("name", "default", "languages", "arguments"), form=form, empty="no templates")

@@ -82,7 +82,7 @@ def prefer(
     """Change preferences of USER, and show them all. Without options, only show them."""
     if both := set(consent) & set(withdraw):
         raise ConfigError(f"{min(both)} is given with both --consent and --withdraw")
-    choices = {name: None if one == "" else one for name, one in given.items() if one is not None}
+    choices = {name: None if choice == "" else choice for name, choice in given.items() if choice is not None}
     if both := set(off) & set(on):
         raise ConfigError(f"{min(both)} is given with both --off and --on")
     if off or on:
@@ -98,7 +98,9 @@ def prefer(
     preferences = client.push.preferences(user)
     row = {"user": user, **preferences.to_json()}
     if output.is_table(form):
-        answers = ", ".join(f"{name}: {'yes' if one else 'no'}" for name, one in preferences.consent.items())
+        answers = ", ".join(
+            f"{name}: {'yes' if has_consented else 'no'}" for name, has_consented in preferences.consent.items()
+        )
         row |= {"off": ", ".join(preferences.off), "consent": answers, "quiet": str(preferences.quiet or "")}
     output.print_rows([row], tuple(row), form=form)
 
@@ -138,7 +140,7 @@ device.add_command(import_devices)
 def list_devices(user: str, client: Client, form: str) -> None:
     """List the devices of USER."""
     catch_up(client)
-    rows = [one.to_json() for one in client.push.devices(user)]
+    rows = [listed.to_json() for listed in client.push.devices(user)]
     if output.is_table(form):
         rows = [
             {"language": None, **row, **{name: output.local_second(row[name]) for name in ("registered", "seen")}}
@@ -184,7 +186,7 @@ def remove_device(user: str, id: str, client: Client, form: str) -> None:
     """Remove the device ID of USER. The start of its id is enough."""
     catch_up(client)
     devices = client.push.devices(user) if id else []
-    found = [one.id for one in devices if any(known.startswith(id) for known in (one.id, *one.aliases))]
+    found = [listed.id for listed in devices if any(known.startswith(id) for known in (listed.id, *listed.aliases))]
     if len(found) != 1:
         many = "more than one" if found else "no"
         raise BadRequest(f"{user!r} has {many} device whose id begins with {id!r}: see {command('device list', user)}")

@@ -45,10 +45,12 @@ def _data_directories(directory: Path) -> Iterator[tuple[str | None, Path]]:
     """Yields ``(node, log directory)`` for a cluster, node, data or log directory. The node is None if unknown."""
     if is_cluster(directory):
         members = open_cluster(directory).members
-        nodes: list[tuple[str | None, Path]] = [(one.node, one.data) for one in members if one.data.is_dir()]
+        nodes: list[tuple[str | None, Path]] = [
+            (member.node, member.data) for member in members if member.data.is_dir()
+        ]
         if not nodes:
             raise ConfigError(f"{directory} is a cluster whose nodes have never run: there is no data to check")
-        for lost in (one for one in members if not one.data.is_dir()):
+        for lost in (member for member in members if not member.data.is_dir()):
             output.note(f"lanyinglog: {lost.node} was not checked: it never ran, or {lost.data} was deleted")
     elif (directory / "node.toml").is_file() and (directory / "data").is_dir():
         nodes = [(directory.name, directory / "data")]
@@ -57,8 +59,9 @@ def _data_directories(directory: Path) -> Iterator[tuple[str | None, Path]]:
     for node, data in nodes:
         if is_claimed(data):
             raise ConfigError(f"a node is running on {data}: stop it first, or take a backup, which checks every entry")
-        folders = [one for one in sorted(data.iterdir()) if one.is_dir() and one.name != "lost+found"]  # owned by root
-        logs = [one for one in folders if DATA_FILE in os.listdir(one)]
+        # lost+found is owned by root.
+        folders = [path for path in sorted(data.iterdir()) if path.is_dir() and path.name != "lost+found"]
+        logs = [folder for folder in folders if DATA_FILE in os.listdir(folder)]
         for log in logs or [data]:
             yield node, log
 

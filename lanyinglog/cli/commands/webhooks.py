@@ -51,8 +51,8 @@ def _parse_headers(given: Sequence[str]) -> dict[str, str]:
     header, because it may be a credential.
     """
     lines: list[str] = []
-    for one in given:
-        lines += filter(None, read_text(Path(one[1:])).splitlines()) if one.startswith("@") else [one]
+    for text in given:
+        lines += filter(None, read_text(Path(text[1:])).splitlines()) if text.startswith("@") else [text]
     if not lines:
         raise ConfigError("--header: the file has no header")
     headers: dict[str, str] = {}
@@ -112,7 +112,7 @@ def _print_secret(name: str, secret: str, advice: str, form: str) -> None:
 @with_client()
 def list_webhooks(client: Client, form: str) -> None:
     """List webhooks with their backlog and success rate. URLs are shown without their paths."""
-    rows = [_row(one.without_path(), form) for one in client.webhooks.list()]
+    rows = [_row(listed.without_path(), form) for listed in client.webhooks.list()]
     droppable = ("pushers", "p99_s", "filters", "url", "retrying", "success")
     columns = ("name", "url", "filters", *_FIGURES, *(["missed"] if any(row["missed"] for row in rows) else []), "why")
     output.print_rows(rows, columns, form=form, empty="no webhooks yet", droppable=droppable)
@@ -141,7 +141,7 @@ def info(name: str, client: Client, form: str) -> None:
     output.echo(_settings_in_words(described))
     output.print_table([_row(described, form)], _FIGURES + (("missed",) if described.missed else ()))
     if described.answers:
-        answers = [{**one, "time": output.local_second(one["time"])} for one in described.answers]
+        answers = [{**answer, "time": output.local_second(answer["time"])} for answer in described.answers]
         output.print_table(answers, ("time", "answer"))
     if described.retrying:
         output.note(f"try the waiting messages now with: {command_here('webhook retry', name)}")
@@ -153,15 +153,15 @@ def info(name: str, client: Client, form: str) -> None:
         output.note(f"{lost}; when you have dealt with that: {_in_each_log('group clear-missed', described)}")
 
 
-def _settings_in_words(one: WebhookInfo) -> str:
-    rate = "no limit" if one.rate is None else f"{one.rate:g}/s"
-    limits = f"concurrency {one.concurrency or 'default'}; rate {rate}; request timeout {one.request_timeout_s:g}s"
-    return f"{limits}; own headers {one.headers}"
+def _settings_in_words(described: WebhookInfo) -> str:
+    rate = "no limit" if described.rate is None else f"{described.rate:g}/s"
+    limits = f"concurrency {described.concurrency or 'default'}; rate {rate}"
+    return f"{limits}; request timeout {described.request_timeout_s:g}s; own headers {described.headers}"
 
 
-def _in_each_log(subcommand: str, one: WebhookInfo) -> str:
-    logs = [("--log", log) for log in one.logs] if len(one.logs) > 1 else [()]
-    return "; ".join(command_here(subcommand, f"webhook.{one.name}", options=options) for options in logs)
+def _in_each_log(subcommand: str, described: WebhookInfo) -> str:
+    logs = [("--log", log) for log in described.logs] if len(described.logs) > 1 else [()]
+    return "; ".join(command_here(subcommand, f"webhook.{described.name}", options=options) for options in logs)
 
 
 @webhook.command(cls=Command)
@@ -170,7 +170,7 @@ def _in_each_log(subcommand: str, one: WebhookInfo) -> str:
 @_of_webhook
 def attempts(name: str, seq: int | None, of_log: str | None, client: Client, form: str) -> None:
     """List the recent attempts of NAME, newest first, each with its answer."""
-    rows = [one.as_dict() for one in client.webhooks.attempts(name, seq, log=of_log)]
+    rows = [attempt.as_dict() for attempt in client.webhooks.attempts(name, seq, log=of_log)]
     log = ["log"] if any(row["log"] != MAIN for row in rows) else []
     if output.is_table(form):
         rows = [{**row, "time": output.local_second(row["time"])} for row in rows]
@@ -209,7 +209,7 @@ def set_webhook(
     """Change the settings of NAME. Its secret and its undelivered messages stay. --header replaces all its headers."""
     if headers and no_headers:
         raise ConfigError("give --header or --no-headers, not both")
-    if not headers and not no_headers and all(one is None for one in others.values()):
+    if not headers and not no_headers and all(value is None for value in others.values()):
         raise ConfigError("nothing to change: give --url, --concurrency, --rate, --request-timeout or --header")
     if headers:
         others["headers"] = _parse_headers(headers)

@@ -79,4 +79,4 @@ async def main(targets: Sequence[Target], at: Sequence[int], delay_s: float) -> 
 
 if __name__ == "__main__":
     plan = json.loads(sys.argv[1])
-    trio.run(main, [tuple(one) for one in plan["targets"]], plan["ports"], plan["delay_s"])
+    trio.run(main, [tuple(target) for target in plan["targets"]], plan["ports"], plan["delay_s"])

@@ -83,7 +83,9 @@ def set_edge_count(cluster: ClusterDirectory, count: int | None) -> list[LocalEd
             edge.config_file.replace(edge.config_file.with_suffix(".off"))
         for number in range(1, count + 1):
             _write_settings(LocalEdge(f"e{number}", cluster.directory / f"e{number}"), cluster)
-        write_targets(cluster.directory, cluster.name, "edges", [one.client for one in edges_of(cluster) if one.client])
+        write_targets(
+            cluster.directory, cluster.name, "edges", [kept.client for kept in edges_of(cluster) if kept.client]
+        )
     return edges_of(cluster)
 
 
@@ -95,7 +97,7 @@ def _write_settings(edge: LocalEdge, cluster: ClusterDirectory) -> None:
         return
     first = cluster.members[0]  # n1 may have been removed
     port = first.client.port - int(first.node[1:]) + int(edge.node[1:]) + EDGE_PORT_OFFSET
-    while any(one.client == (first.client.host, port) for one in edges_of(cluster)):  # see `add_member`
+    while any(existing.client == (first.client.host, port) for existing in edges_of(cluster)):  # see `add_member`
         port += 1
     if port + MQTT_PORT_OFFSET > 65_535:
         raise ConfigError(f"the ports of {edge.node} would exceed 65535: edges need a cluster with a lower --port")

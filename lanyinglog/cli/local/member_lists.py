@@ -20,9 +20,9 @@ def update_member_lists(cluster: ClusterDirectory) -> None:
     """Rewrites ``[peers]`` and ``[clients]`` in each node's settings, so that they list the members of ``cluster``.
     Addresses, comments and other settings stay. For a file that it can't change, it says what to do.
     """
-    peers = {one.node: str(one.peer) for one in cluster.members}
-    clients = {one.node: str(one.client) for one in cluster.members}
-    for file in (one.config_file.resolve() for one in cluster.members):
+    peers = {member.node: str(member.peer) for member in cluster.members}
+    clients = {member.node: str(member.client) for member in cluster.members}
+    for file in (member.config_file.resolve() for member in cluster.members):
         try:
             before, mode = read_text(file), stat.S_IMODE(file.stat().st_mode)
             after = with_members(before, "peers", peers, cluster.departed)

@@ -114,7 +114,7 @@ class ConsolePushes:
         self._lines = _NewLines(log_file)
 
     def take(self) -> list[dict[str, Any]]:
-        return [one for one in map(json_object, self._lines.take()) if one.get("event") == "console_push"]
+        return [record for record in map(json_object, self._lines.take()) if record.get("event") == "console_push"]
 
 
 def while_nodes_run(cluster: ClusterDirectory) -> Callable[[], bool]:

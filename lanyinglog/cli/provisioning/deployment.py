@@ -86,8 +86,10 @@ UMask=0077
 WantedBy=multi-user.target
 """
 """The template of a systemd unit. With ``KillMode=mixed`` only the main process gets SIGTERM, and it stops its children
-in order. SIGHUP can end a server only during its imports, and systemd would take that for a clean exit. glibc's
-resolver uses netlink. ``ProcSubset`` would hide ``/proc/stat`` from the process's metrics."""
+in order. SIGHUP can end a server only during its imports, and systemd would take that for a clean exit.
+
+glibc's resolver uses netlink. ``ProcSubset`` would hide ``/proc/stat`` from the process's metrics.
+"""
 _ARCHIVE_UNIT = _UNIT.replace("--config {settings}/{command}.toml", "run $ARCHIVE")
 _ARCHIVE_STATE = f"""\
 # See docs/archive.md. This file has a line such as ARCHIVE=s3://bucket/shop --keep 30d, and the credentials.

@@ -109,14 +109,14 @@ def print_summary(
             output.print_json({**asdict(manifest), **about, **source, "seconds": seconds})
         return
     what, where = next(iter(about.items()))
-    manifest, size = manifests[0], sum(one.bytes for one in manifests)
+    manifest, size = manifests[0], sum(part.bytes for part in manifests)
     output.echo(f"{what} {where}: {size:,} bytes in {seconds} s, every entry checked")
     if "cluster" in about:
         output.echo(f"  created: {about['directory']}, cluster {about['cluster']}")
     if len(manifests) > 1:
         output.echo(f"  from: cluster {manifest.cluster}, {manifest.made}")
-        for one in manifests:
-            output.echo(f"  log {one.log}, from {one.node}: {one.bytes:,} bytes; messages: {_messages(one)}")
+        for part in manifests:
+            output.echo(f"  log {part.log}, from {part.node}: {part.bytes:,} bytes; messages: {_messages(part)}")
         return
     of_log = "" if manifest.log == MAIN else f"log {manifest.log} at "
     output.echo(f"  from: {of_log}node {manifest.node} of cluster {manifest.cluster}, {manifest.made}")
@@ -130,12 +130,12 @@ def print_raw_summary(manifests: Sequence[Manifest | RawManifest], target: Path,
     with null for what is not known.
     """
     seconds = round(time.monotonic() - began, 2)
-    unknown = dict.fromkeys(one.name for one in fields(Manifest))
-    for one in manifests:
+    unknown = dict.fromkeys(field.name for field in fields(Manifest))
+    for manifest in manifests:
         if output.is_table(form):
-            output.echo(f"backup {target}: log {one.log}, from {one.node}: {one.bytes:,} bytes")
+            output.echo(f"backup {target}: log {manifest.log}, from {manifest.node}: {manifest.bytes:,} bytes")
         else:
-            output.print_json({**unknown, **asdict(one), "backup": str(target), "seconds": seconds})
+            output.print_json({**unknown, **asdict(manifest), "backup": str(target), "seconds": seconds})
     output.warn(
         "the nodes run a later release, so this is a raw backup: it is not fully checked, and may hold what retention"
         " has passed. Upgrade this program: see docs/backup.md#raw-backups",

@@ -139,9 +139,9 @@ def _placed(table: LogTable, peers: Mapping[str, Address]) -> list[LogRoute]:
         if table.foundings[route.name].follows_cluster:
             nodes = tuple(sorted(peers))
         elif not peers.keys() >= set(nodes):
-            load = Counter(node for one in placed for node in one.nodes)
+            load = Counter(node for earlier in placed for node in earlier.nodes)
             nodes = tuple(sorted(sorted(peers, key=lambda node: (load[node], node))[: len(nodes)]))
-        if (port := max(one.port for one in peers.values()) + route.port_offset) > PORT_MAX:
+        if (port := max(peer.port for peer in peers.values()) + route.port_offset) > PORT_MAX:
             raise ConfigError(f"the log {route.name} would need port {port}: give the nodes lower ports")
         placed.append(replace(route, nodes=nodes))
     return placed
@@ -149,7 +149,7 @@ def _placed(table: LogTable, peers: Mapping[str, Address]) -> list[LogRoute]:
 
 def _with_backups(routes: Routes, logs: Mapping[str, LogBackup], empty: Collection[str]) -> list[str]:
     """The names of the logs other than ``main`` that are restored. Raises if one has no backup."""
-    for name in (one for one in empty if not routes.named(one)):
+    for name in (given for given in empty if not routes.named(given)):
         others = ", ".join(routes.names[1:]) or "none"
         raise ConfigError(f"--empty {name}: the backup's logs besides main are: {others}")
     wanted = [route for route in routes if route.name not in empty and route.base_name not in empty]

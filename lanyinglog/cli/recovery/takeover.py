@@ -242,7 +242,7 @@ def catch_up(plan: TakeoverPlan, copies: Mapping[str, SurvivingCopy]) -> None:
 def _merge(store: LmdbStore, entries: Sequence[Entry]) -> None:
     """Stores ``entries`` as a follower does: its own tail stays unless an entry conflicts (Raft, 5.3)."""
     last, hard = store.bounds()[1], store.hard_state()
-    if new := list(dropwhile(lambda one: one.index <= last and store.term(one.index) == one.term, entries)):
+    if new := list(dropwhile(lambda entry: entry.index <= last and store.term(entry.index) == entry.term, entries)):
         hard = hard if hard.term >= new[-1].term else HardState(new[-1].term, None, hard.commit)
         store.write(Writes(truncate_from=new[0].index if new[0].index <= last else None, entries=new, hard_state=hard))
 

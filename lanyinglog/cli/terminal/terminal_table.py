@@ -44,12 +44,12 @@ def table_lines(
     kept = {name: _column(name, rows) for name in columns}
 
     def total() -> int:
-        return sum(one.width for one in kept.values()) + len(_GAP) * (len(kept) - 1)
+        return sum(column.width for column in kept.values()) + len(_GAP) * (len(kept) - 1)
 
     for name in droppable:
         if total() > width:
             kept.pop(name, None)
-    padded = [_padded(one, styled=styled) for one in kept.values()]
+    padded = [_padded(column, styled=styled) for column in kept.values()]
     heading, *lines = (_GAP.join(cells).rstrip(" ") for cells in zip(*padded, strict=True))
     return [heading, rule * total(), *lines]
 

@@ -26,7 +26,7 @@ def check_topics(client: Client, *names: str | None) -> None:
         return [right for key in keys for right in (*key["publish"], *key["subscribe"]) if ROOM in right]
 
     for name in filter(None, names):
-        _check(name, lambda one: bool(client.topics(one, limit=1)), rights)
+        _check(name, lambda spelling: bool(client.topics(spelling, limit=1)), rights)
 
 
 def check_key(client: Client, table: str, key: str, *, is_prefix: bool = False) -> None:
@@ -34,9 +34,9 @@ def check_key(client: Client, table: str, key: str, *, is_prefix: bool = False) 
     ``is_prefix``, ``key`` is the start of keys.
     """
 
-    def exists(one: str) -> bool:
-        rows = client.table(table).page(one, limit=1, linearizable=True).rows
-        return bool(rows) and (is_prefix or rows[0].key == one)
+    def exists(spelling: str) -> bool:
+        rows = client.table(table).page(spelling, limit=1, linearizable=True).rows
+        return bool(rows) and (is_prefix or rows[0].key == spelling)
 
     _check(key, exists, tuple)
 

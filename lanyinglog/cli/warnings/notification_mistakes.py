@@ -85,8 +85,8 @@ def broken_broadcasts(client: Client, name: str, template: Template | None) -> I
     with suppress(Forbidden):
         for row in setup.scan(prefix):
             broadcast, id = parse_row(row, Broadcast.from_json), row.key.removeprefix(prefix)
-            variants = [one for one in broadcast.variants if one.template == name] if broadcast else []
-            flaw = next(filter(None, (flaw_of_template(template, one) for one in variants)), None)
+            variants = [variant for variant in broadcast.variants if variant.template == name] if broadcast else []
+            flaw = next(filter(None, (flaw_of_template(template, variant) for variant in variants)), None)
             run = BroadcastRun.of(id, setup.get_many(setup_keys(id))) if flaw else None
             if run is not None and (state := state_of(run)) not in (BroadcastState.DONE, BroadcastState.CANCELLED):
                 cancel = command("broadcast cancel", id)
