@@ -124,12 +124,14 @@ nav:
           - docs/http-api.md
           - docs/reference/http-routes.md
       - Details:
+          - docs/reference/guarantees.md
           - docs/reference/notifications.md
           - docs/reference/broadcasts.md
           - docs/reference/providers.md
           - docs/reference/push-http.md
           - docs/reference/consumer-groups.md
           - docs/reference/message-states.md
+          - docs/reference/conditions.md
           - docs/reference/outbox.md
           - docs/reference/webhooks.md
           - docs/reference/chat.md
@@ -138,6 +140,8 @@ nav:
           - docs/reference/payload-types.md
           - docs/reference/tokens.md
           - docs/reference/mqtt.md
+          - docs/reference/testing.md
+          - docs/reference/retention.md
       - Clusters:
           - docs/configuration.md
           - docs/limits.md
