@@ -1,4 +1,4 @@
-"""lanyinglog: a Raft-replicated, ordered message log for Python teams.
+"""lanyinglog: a Raft-replicated message log with subscriptions, consumer groups and push.
 
 ::
 

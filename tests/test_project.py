@@ -164,4 +164,4 @@ def test_the_readmes_commands_know_all_nodes_of_their_cluster() -> None:
         code = "".join(re.findall(r"```\w+\n(.*?)```", readme.read_text(), re.DOTALL))
         commands = re.findall(r"(?:^|\()lanyinglog .*", code, re.MULTILINE)
         assert commands and [one for one in commands if "--dir my-cluster" not in one] == []
-        assert [one.count(",") for one in re.findall(r'connect\("(.*?)"', code)] == [2]
+        assert [one.count(",") for one in re.findall(r'connect\("(.*?)"', code)] == [2, 2]

@@ -150,7 +150,7 @@ def _file_option(name: str, help: str) -> Decorator[Any]:
 @click.group(
     cls=Program,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-    epilog="Options can also be set as environment variables: --server is LANYINGLOG_SERVER."
+    epilog="Many options can also be set as environment variables: --server is LANYINGLOG_SERVER."
     " Paths such as docs/deployment.md name pages of the manual, which is in the source repository.",
 )
 @click.version_option(lanyinglog.__version__, message="lanyinglog %(version)s", help="Show the version.")
@@ -158,7 +158,7 @@ def _file_option(name: str, help: str) -> Decorator[Any]:
 @_file_option("--tls-key", "Private key of the client certificate.")
 @_file_option("--tls-ca", "CA that signed the nodes' certificates.")
 def program(tls_cert: Path | None, tls_key: Path | None, tls_ca: Path | None) -> None:
-    """A Raft-replicated message log with pub/sub, consumer groups and push to browsers."""
+    """A Raft-replicated message log with subscriptions, consumer groups and push."""
     tls_options.use(tls_cert, tls_key, tls_ca)
 
 

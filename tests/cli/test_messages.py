@@ -17,7 +17,7 @@ from lanyinglog.format.batch import Message
 
 STATUS_KEYS = {
     "node", "pid", "client", "peer", "role", "term", "commit", "applied", "last_seq", "lag", "storage_full",
-    "unconnected", "first_seq", "file_bytes", "catch_up", "cluster", "why", "zone",
+    "unconnected", "first_seq", "file_bytes", "catch_up", "cluster", "why", "zone", "leader",
 }  # fmt: skip
 
 

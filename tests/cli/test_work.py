@@ -103,6 +103,14 @@ def test_options_for_retries_are_sent_only_if_they_are_given(cluster, client, tm
         assert "lanyinglog group set --max-deliver 4 retries" in process.communicate(timeout=60)[1]
 
 
+def test_hold_creates_a_group_that_holds_back_retention_and_need_not_be_repeated(cluster, client, tmp_path):
+    for given in (["--hold"], []):
+        with working(cluster, tmp_path, "kept", "kept", "handlers:double", *given) as process:
+            assert "working in" in process.stderr.readline()
+    assert client.ask("group_info", group="kept")["options"]["hold"] is True
+    client.ask("group_remove", group="kept")
+
+
 def test_a_worker_holds_no_more_than_its_credit(cluster, client, tmp_path):
     client.publish_many("credit", ["1", "2", "3"])
     words = ("credit", "credit", "handlers:wait", "--credit", "1", "--concurrency", "3")

@@ -54,6 +54,9 @@ LEAVE_S_MAX = 5.0
 )
 @retry_options
 @option("--mode", type=click.Choice([mode.value for mode in Mode]), help="Delivery mode of a new group.  [shared]")
+@click.option(
+    "--hold", is_flag=True, help="Create the group so that retention keeps the messages that it has not finished."
+)
 @option(
     "--grace", "grace_s", type=Seconds(), default=25.0, metavar="AGE", help="How long a stop waits for jobs.  [25s]"
 )
@@ -78,6 +81,7 @@ def work(
     max_deliver: int | None,
     backoff: str | None,
     mode: str | None,
+    hold: bool,
     start: str,
     allow: str,
     log: str | None,
@@ -90,7 +94,7 @@ def work(
 
     A job is acknowledged when the function returns, and retried if it raises. An ordinary function runs in threads, and
     an async one under asyncio. Its result is the reply if the job is a request. An existing group needs no FILTER.
-    --ack-timeout, --max-deliver and --backoff are options of a new group, and must match an existing one.
+    --ack-timeout, --max-deliver, --backoff and --hold are options of a new group, and must match an existing one.
     """
     import anyio
 
@@ -116,7 +120,9 @@ def work(
     def jobs_of(client: Client) -> Jobs:
         if log is not None:
             client = client.log(log)
-        jobs = client.work(group, filters or None, mode=mode, start=position, credit=credit or CREDIT, **retries)
+        jobs = client.work(
+            group, filters or None, mode=mode, hold=hold or None, start=position, credit=credit or CREDIT, **retries
+        )
         return jobs._expecting_run()
 
     async def run() -> bool:
