@@ -21,25 +21,27 @@ class Outcome(StrEnum):
     """Whether a failed operation may have taken effect."""
 
     DEFINITE = "definite"
+    """The operation did not happen and never will, so it is safe to repeat."""
     UNKNOWN = "unknown"
+    """The operation may have happened, or may still happen."""
 
 
 class LanyingError(Exception):
-    """The base class of all errors that the package raises deliberately.
-
-    ``hint`` depends on the class: for `NotLeader` it is the leader's client address, or None. ``outcome`` and
-    ``advice`` default to the class's values, and the raiser may override them. An error from the wire has the node's
-    outcome.
-    """
+    """The base class of all errors that the package raises deliberately."""
 
     code: ClassVar[str] = "internal"
+    """The name of the error for programs, such as ``not_leader``. It is the same in the protocol and over HTTP."""
     outcome: Outcome = Outcome.UNKNOWN
+    """Whether the failed operation may have taken effect. An error that a node has sent has the node's outcome."""
     advice: str = "check the node's log, and report this as a bug"
+    """What to do about the error, for people."""
 
     def __init__(self, message: str, *, hint: str | None = None) -> None:
         super().__init__(message)
         self.message = message
+        """What went wrong, for people."""
         self.hint = hint
+        """A detail that depends on the class, or None. For `NotLeader` it is the leader's client address."""
 
     def advice_in(self, interface: Mapping[type[LanyingError], str]) -> str:
         """The raiser's advice if it gave any, or else what ``interface`` has for this class, or else the class's."""
@@ -63,7 +65,10 @@ class ProtocolError(_Definite, LanyingError):
 
 
 class UnsupportedVersion(ProtocolError):
-    """The two sides have no protocol version in common."""
+    """The two sides have no protocol version in common.
+
+    A client also raises it for a call that needs a feature which the nodes do not have yet.
+    """
 
     code = "unsupported_version"
     advice = "upgrade the older side"
@@ -309,15 +314,13 @@ class Trimmed(_Definite, LanyingError):
 
 
 class Rewound(_Definite, LanyingError):
-    """The log was restored from a backup or recreated, and differs from the one this client used.
-
-    The two are identical up to seq ``shared``. ``seen`` is the last seq that this client knew.
-    """
+    """The log was restored from a backup or recreated, and differs from the one this client used."""
 
     code = "rewound"
     advice = "continue after the last seq that both logs share; the old log's later messages are not in this one"
 
     seen = shared = 0
+    """``seen`` is the last seq that this client knew, and the two logs are identical up to the seq ``shared``."""
 
     @classmethod
     def of(cls, seen: int, shared: int) -> Rewound:

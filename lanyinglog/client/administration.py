@@ -81,8 +81,7 @@ class AdministrationCalls(ABC):
     async def fate(self, seq: int) -> Fate:
         """Tells what became of the message ``seq`` in each consumer group and webhook whose filter matches it.
 
-        If the cluster has several logs, choose one with `log`. Raises `BadRequest` if the log has not reached ``seq``,
-        and `UnsupportedVersion` if the leader is of release 0.8 or older.
+        If the cluster has several logs, choose one with `log`. Raises `BadRequest` if the log has not reached ``seq``.
         """
         await self._require_open()
         return await fate_of_seq(self._logs, self._log, seq, timeout=self._timeout)

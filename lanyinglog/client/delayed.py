@@ -30,13 +30,18 @@ PAST_S_MAX = 60
 
 
 class DelayedMessage(NamedTuple):
-    """A delayed message or batch that is published at ``due`` (ns since the epoch). ``bytes`` is its encoded size."""
+    """A delayed message or batch that has yet to be published, as `Client.delayed` lists it."""
 
     id: str
+    """Its id, which `Client.cancel_delayed` takes."""
     due: int
+    """When it is due to be published, in nanoseconds since the epoch."""
     topic: str
+    """The topic of its first message, or of the first that matches the listing's filter."""
     messages: int
+    """The number of its messages."""
     bytes: int
+    """Its encoded size, in bytes."""
 
 
 class When(NamedTuple):

@@ -31,6 +31,7 @@ class HistoryPage:
     """Consecutive matching messages, the oldest first. Created by `Client.history`."""
 
     messages: list[Message]
+    """The messages of the page, the oldest first."""
     before: str
     """As ``before`` of `Client.history`, it gets the page before this one."""
     next: str

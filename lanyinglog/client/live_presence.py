@@ -35,14 +35,14 @@ from lanyinglog.wire.replies import Error
 
 @dataclass(frozen=True, slots=True)
 class PresenceChange:
-    """``user`` has come ``online``, or has gone offline. ``count`` is the number of users in the newest list.
-
-    Above 1,000 users, or without the right to names, ``user`` is None, and ``online`` says whether the count has risen.
-    """
+    """A change of who is online, as `Presence` yields it."""
 
     user: str | None
+    """The user who has come or gone. It is None above 1,000 users, or without the right to names."""
     online: bool
+    """Whether the user has come online. If ``user`` is None, it says whether the count has risen."""
     count: int
+    """The number of users in the newest list of who is online."""
 
 
 class PresenceState:

@@ -16,22 +16,27 @@ Cost = Literal["low", "high"]
 
 
 class LoginInfo(NamedTuple):
-    """An MQTT login, as `Logins.list` returns it. ``in_topics`` is what ``{sub}`` stands for. ``imported`` names the
-    algorithm of a hash from Mosquitto.
-    """
+    """An MQTT login, as `Logins.list` returns it."""
 
     name: str
+    """The user name."""
     key: str
+    """The name of the access key whose rights the login has."""
     in_topics: str
+    """The user name as it is spelled in topics, which is what ``{sub}`` stands for."""
     cost: str
+    """The cost of checking its password: ``low``, ``high``, or ``minimal`` for one that the cluster has generated."""
     imported: str | None
+    """The algorithm of a hash that was imported from Mosquitto, or None."""
 
 
 class ImportedLogins(NamedTuple):
-    """How many logins a file has, and how many of them existed before."""
+    """The result of `Logins.import_mosquitto`."""
 
     imported: int
+    """The number of logins in the file."""
     replaced: int
+    """How many of them existed before."""
 
 
 class Logins:

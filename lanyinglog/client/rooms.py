@@ -21,21 +21,29 @@ from lanyinglog.text.values import Duration
 
 
 class RoomMember(NamedTuple):
-    """An event of a watch: since message ``seq``, ``user`` has ``role`` in ``room``, or is ``removed`` from it."""
+    """A membership, or a change of one, as `Rooms.watch` yields it."""
 
     room: str
+    """The name of the room."""
     user: str
+    """The name of the user."""
     role: str
+    """The user's role in the room. It is empty for a plain member."""
     removed: bool
+    """Whether the user was removed from the room."""
     seq: int
+    """The seq of the message that made the change."""
 
 
 class RosterChange(NamedTuple):
-    """What `Rooms.replace` does, as roles by user: new members, members with a new role, and those who go."""
+    """The difference that `Rooms.replace` makes to the members of a room."""
 
     added: dict[str, str]
+    """The role of each new member, by user."""
     changed: dict[str, str]
+    """The new role of each member whose role changes, by user."""
     removed: dict[str, str]
+    """The former role of each member who is removed, by user."""
 
 
 def member_in(row: Row) -> RoomMember | None:

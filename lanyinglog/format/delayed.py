@@ -21,6 +21,7 @@ class CancelOutcome(StrEnum):
     CANCELLED = "cancelled"
     """It is never published, because of this cancellation or an earlier one."""
     PUBLISHED = "published"
+    """It was published before the cancellation arrived."""
     UNKNOWN = "unknown"
     """It is not pending, and the log does not remember it: the id is wrong, or the message ended long ago."""
 

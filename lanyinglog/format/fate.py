@@ -19,11 +19,17 @@ class JobState(StrEnum):
     """Where a message stands in one consumer group."""
 
     WAITING = "waiting"
+    """No worker has started it yet."""
     RUNNING = "running"
+    """A worker has it, and has started it or may have."""
     RETRYING = "retrying"
+    """It has failed, and awaits a retry."""
     DEAD = "dead"
+    """It has become a dead letter."""
     FINISHED = "finished"
+    """A worker has acknowledged it, or the group has skipped it."""
     UNKNOWN = "unknown"
+    """The leader can't tell. `JobStatus.why` gives the reason."""
 
 
 WHY: Mapping[str, tuple[JobState, str]] = {
@@ -56,16 +62,17 @@ WHY: Mapping[str, tuple[JobState, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class JobStatus:
-    """Where one message stands in one consumer group, and why. Times are in ns since the epoch.
+    """Where one message stands in one consumer group, and why.
 
     A field is None if it does not apply, if the leader does not know it, or if the caller may not see it.
     """
 
     group: str
-    """The group of a webhook is ``webhook.NAME``."""
+    """The name of the consumer group. The group of a webhook is ``webhook.NAME``."""
     seq: int
     """The seq under which workers get it. After a redrive, that is its dead letter's."""
     state: JobState
+    """Where the message stands in the group."""
     why: str
     """A code that refines the state, such as ``paused`` or ``acknowledged``."""
     waits_for: int | None = None
@@ -73,24 +80,30 @@ class JobStatus:
     worker: str | None = None
     """The id of the worker that has it."""
     address: str | None = None
+    """The network address of that worker."""
     host: str | None = None
+    """The host name of that worker."""
     process: int | None = None
+    """The process id of that worker."""
     started_at: int | None = None
+    """When the worker reported its start to this leader, in nanoseconds since the epoch."""
     failures: int | None = None
     """The failed attempts since the last redrive."""
     failed_at: int | None = None
+    """When it last failed, in nanoseconds since the epoch."""
     reason: str | None = None
     """Why it last failed."""
     trace: str | None = None
     """Where its handler raised."""
     retry_at: int | None = None
+    """When its next attempt is due, in nanoseconds since the epoch."""
     letter: int | None = None
     """The seq of its dead letter."""
     redrives: int = 0
     """How often it is known to have been redriven."""
 
     def as_dict(self) -> dict[str, Any]:
-        """The fields as JSON."""
+        """Returns the fields as a dict for JSON."""
         return {name: getattr(self, name) for name in _STATUS_FIELDS} | {"state": self.state.value}
 
     @classmethod
@@ -108,19 +121,23 @@ class Fate:
     """What became of one message. Created by `Client.fate`."""
 
     log: str
+    """The log in which ``seq`` counts."""
     seq: int
+    """The message's sequence number."""
     retained: bool
     """False if the message can no longer be read. Only groups that have a failure of it are then listed."""
     timestamp: int | None
+    """The message's timestamp, in nanoseconds since the epoch, or None if it is unknown."""
     topic: str | None
-    """None without the right to read it."""
+    """The message's topic. It is None if the message is gone, or if the caller may not read it."""
     key: str | None
-    """The same. Bytes that are not UTF-8 are escaped."""
+    """The message key, in which bytes that are not UTF-8 are escaped. It is None if there is none, or as ``topic`` is.
+    """
     groups: list[JobStatus]
-    """Sorted by name."""
+    """The message's status in each consumer group and webhook, sorted by name."""
 
     def as_dict(self) -> dict[str, Any]:
-        """The fields as JSON."""
+        """Returns the fields as a dict for JSON."""
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         return values | {"groups": [status.as_dict() for status in self.groups]}
 
@@ -130,7 +147,7 @@ class Fates:
     """The fates of the messages that a search has found. It is the result of `Client.fates`."""
 
     messages: list[Fate]
-    """The newest first."""
+    """The fate of each message that was found, the newest first."""
     searched: int
     """How many messages were looked at."""
     complete: bool
@@ -142,6 +159,6 @@ class JobPage:
     """A page of a consumer group's messages, each with its status. It is the result of `Client.group_jobs`."""
 
     jobs: list[JobStatus]
-    """Sorted by seq."""
+    """The status of each job, sorted by seq."""
     more: bool
     """Whether others follow. To get them, give the last seq as ``after``."""

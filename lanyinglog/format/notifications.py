@@ -62,41 +62,45 @@ def compact_json(value: object) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Notification:
-    """What a user is shown, and how it is delivered. Raises `BadRequest` if a field is invalid or it is too large.
-
-    - ``url``: the page or deep link that a click opens
-    - ``data``: a JSON object for the application
-    - ``category``: selects the rules for consent, quiet hours and caps. Without one, no rule holds it back.
-    - ``collapse``: a newer notification with the same key replaces this one, in the inbox and on devices
-    - ``ttl``: seconds after which no device is woken any more (default: a day). The inbox keeps it regardless.
-    - ``wake_after``: seconds that the user has to confirm it in an open app, before devices are woken (default: 10, or
-      half of ``ttl`` if that is less)
-    - ``template``, ``args``: instead of title and body, the name of a template, and the values of its placeholders
-    - ``badge``: the number on the app's icon, or ``"unread"`` for that of the unread entries in the inbox
-    - ``image``, ``sound``: the ``https://`` URL of a picture, and the name of a sound file in the app
-    - ``actions``: up to 3 buttons, each a dict with ``id``, ``title``, and optionally ``url``
-    - ``silent``: the app gets ``data`` in the background. Nothing is shown, and nothing goes into the inbox.
-    - ``overrides``: by the name or kind of a provider, JSON that is merged into its request
-    - ``providers``: the names of the providers whose devices are woken, such as those of one app (default: all)
-    """
+    """What a user is shown, and how it is delivered. Raises `BadRequest` if a field is invalid or it is too large."""
 
     title: str = ""
+    """The title that the user is shown."""
     body: str | None = None
+    """The text below the title."""
     url: str | None = None
+    """The page or deep link that a click opens."""
     data: Mapping[str, Any] | None = None
+    """A JSON object for the application."""
     category: str | None = None
+    """The category, which selects the rules for consent, quiet hours and caps. Without one, no rule holds it back."""
     collapse: str | None = None
+    """A collapse key. A newer notification with the same one replaces this one, in the inbox and on devices."""
     ttl: float | None = None
+    """The seconds after which no device is woken any more (default: a day). The inbox keeps it regardless."""
     wake_after: float | None = None
+    """The seconds that the user has to confirm it in an open app, before devices are woken.
+
+    The default is 10, or half of ``ttl`` if that is less.
+    """
     template: str | None = None
+    """The name of a template, which takes the place of ``title`` and ``body``."""
     args: Arguments | None = None
+    """The values of the template's placeholders."""
     badge: Badge | None = None
+    """The number on the app's icon, or ``"unread"`` for the number of unread entries in the inbox."""
     image: str | None = None
+    """The ``https://`` URL of a picture."""
     sound: str | None = None
+    """The name of a sound file in the app."""
     actions: Sequence[Mapping[str, str]] | None = None
+    """Up to 3 buttons, each a dict with ``id``, ``title``, and optionally ``url``."""
     silent: bool = False
+    """Whether the app only gets ``data``, in the background. Nothing is then shown, or put into the inbox."""
     overrides: Mapping[str, Mapping[str, Any]] | None = None
+    """JSON that is merged into a provider's request, by the name or kind of the provider."""
     providers: Sequence[str] | None = None
+    """The names of the providers whose devices are woken, such as those of one app (default: all)."""
 
     def __post_init__(self) -> None:
         self._check_text()
@@ -205,7 +209,7 @@ class Notification:
         return self.wake_after
 
     def to_json(self) -> dict[str, Any]:
-        """The fields that are set, as a dict for JSON."""
+        """Returns the fields that are set, as a dict for JSON."""
         found = {name: value for name, value in zip(FIELDS, _values_of(self), strict=True) if value is not None}
         if not self.silent:
             del found["silent"]
@@ -303,7 +307,7 @@ def notification(
 
 
 def notification_id(timestamp: int) -> str:
-    """The id of the notification whose message has ``timestamp``."""
+    """The id of the notification whose message has ``timestamp``, in nanoseconds since the epoch."""
     return f"{timestamp:016x}"
 
 

@@ -53,14 +53,23 @@ class Page(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TopicStat:
+    """The size and the newest message of a topic, as `Client.topics` lists them."""
+
     topic: str
+    """The name of the topic."""
     messages: int
+    """The number of its messages."""
     bytes: int
+    """The size of its messages, in bytes."""
     last_seq: int
+    """The seq of its newest message."""
     last_timestamp: int
+    """The timestamp of its newest message, in nanoseconds since the epoch."""
     log: str = MAIN
+    """The log that stores the topic."""
 
     def as_dict(self) -> dict[str, Any]:
+        """Returns the fields as a dict for JSON. It has no ``log`` if that is ``main``."""
         return {name: getattr(self, name) for name in self.__slots__ if name != "log" or self.log != MAIN}
 
     @classmethod

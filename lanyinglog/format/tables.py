@@ -70,13 +70,18 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 class Row(NamedTuple):
-    """A row, with the seq and timestamp (ns) of the message that set it. In a watch, an empty ``value`` is a delete."""
+    """A row of a table, or in a watch, a change of one."""
 
     key: str
+    """The row's key."""
     value: bytes
+    """The row's value, as bytes. In a watch, it is empty for a delete."""
     seq: int
+    """The seq of the message that set the row. ``if_seq`` and `Condition.row` take it."""
     timestamp: int
+    """The timestamp of that message, in nanoseconds since the epoch."""
     headers: Mapping[str, str]
+    """The headers of that message, by name."""
 
     @property
     def deleted(self) -> bool:
@@ -110,14 +115,14 @@ class Row(NamedTuple):
 
 
 class RowPage(NamedTuple):
-    """Rows in the order of their keys' bytes, exactly as they were after message ``seq``.
-
-    ``after`` is None on the last page. Otherwise the next page begins after that key, and ``rows`` may be empty.
-    """
+    """A page of a table's rows. Created by `Table.page`."""
 
     rows: Sequence[Row]
+    """The rows, in the order of their keys' bytes. A page may have none, even if it is not the last."""
     seq: int
+    """The rows are exactly as they were after the message with this seq."""
     after: str | None = None
+    """The row key after which the next page begins, or None on the last page."""
 
 
 class MaxAge(NamedTuple):

@@ -40,7 +40,7 @@ created."""
 
 
 class TemporaryCluster:
-    """Nodes on free ports of this machine. Created by `temporary_cluster`."""
+    """A test cluster on free ports of this machine. Created by the pytest fixtures, or by `temporary_cluster`."""
 
     def __init__(self, cluster: ClusterDirectory, stack: ExitStack, programs: ExitStack) -> None:
         self._cluster = cluster
@@ -48,7 +48,7 @@ class TemporaryCluster:
         self._stack = stack
         self._programs = programs
         self.directory = cluster.directory
-        """The value for ``--dir``."""
+        """The cluster's directory, which is the value for ``--dir``."""
         self.servers = cluster.servers
         """The client addresses of all nodes, for `lanyinglog.connect`."""
 

@@ -68,10 +68,6 @@ class Job:
 
     End it with `ack`, `release`, `fail` or `reject`. Or use ``with job:``, which acknowledges it on success and fails
     it on an exception. None of these waits for the leader, even if it is awaited; `Jobs.flush` does.
-
-    ``deliveries`` counts the message's deliveries, as far as the leader knows. ``lost`` becomes true when this worker
-    no longer holds the message. Another worker may then have it, and ending the job has no effect. ``original_seq`` is
-    ``seq``, except that for a dead letter it is the seq of the message that failed.
     """
 
     __slots__ = (
@@ -116,13 +112,21 @@ class Job:
     ) -> None:
         self._owner = owner
         self.seq = seq
+        """The message's sequence number in the log."""
         self.original_seq = original_seq or seq
+        """The same as ``seq``, except that for a dead letter it is the seq of the message that failed."""
         self.timestamp = timestamp
+        """The time that the leader gave the message, in nanoseconds since the epoch."""
         self.topic = topic
+        """The topic that the message was published to."""
         self.key = key
+        """The message key that its publisher gave it, or None."""
         self.headers = headers
+        """The message's headers, by name."""
         self.payload = payload
+        """The message's content, as bytes."""
         self.deliveries = deliveries
+        """How often the message has been delivered, including this time, as far as the leader knows."""
         self.lane = lane
         self.kept_at = 0.0
         self._failures = 0  # before this attempt
@@ -134,6 +138,9 @@ class Job:
         self._span: object | None = None  # that of its own block, or of its transaction
         self._span_block: AbstractContextManager[object] | None = None
         self.ended = self.lost = self.guarded = self.in_transaction = False
+        """``lost`` becomes true when this worker no longer holds the message. Another worker may then have it, and
+        ending the job has no effect.
+        """
 
     def __repr__(self) -> str:
         return f"<Job {self.seq} of {self.topic!r}, delivery {self.deliveries}>"
@@ -145,7 +152,10 @@ class Job:
 
     @property
     def original_timestamp(self) -> int | None:
-        """The timestamp of the message ``original_seq``. It is None for a dead letter that has no ``dead-time``."""
+        """The timestamp of the message ``original_seq``, in nanoseconds since the epoch.
+
+        It is None for a dead letter that has no header ``dead-time``.
+        """
         if self.original_seq == self.seq:
             return self.timestamp
         try:

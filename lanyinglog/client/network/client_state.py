@@ -43,10 +43,12 @@ def keeping_timeouts() -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class ClientState:
-    """The state of a client's connections (docs/python-client.md). ``cause`` says why it lacks one, if it does."""
+    """The state of a client's connections, as `Client.state` gives it. See docs/python-client.md."""
 
     name: StateName
+    """One of ``idle``, ``connecting``, ``connected``, ``reconnecting``, ``unauthorized`` and ``closed``."""
     cause: NodeFailure | None = None
+    """Why the client lacks a connection, or None if no failure is the reason."""
 
 
 class Need(Enum):

@@ -16,33 +16,47 @@ class FailureKind(StrEnum):
     UNREACHABLE = "unreachable"
     """The name is unknown, or nothing accepts connections at the address."""
     TIMEOUT = "timeout"
+    """The node did not accept a connection, or did not answer, in time."""
     SILENT = "silent"
     """The node has stopped answering pings."""
     CLOSED = "closed"
+    """The connection was closed, or it broke."""
     NO_WELCOME = "no_welcome"
     """The other end closed without a word, as another kind of port does, or a node that refuses the certificate."""
     NO_TLS = "no_tls"
+    """The client uses TLS, and the other end does not."""
     UNTRUSTED_CERTIFICATE = "untrusted_certificate"
+    """The client could not verify the node's certificate."""
     EXPIRED_CERTIFICATE = "expired_certificate"
+    """The node's certificate, or one in its chain, has expired."""
     UNAUTHORIZED = "unauthorized"
+    """The node has refused the client's credentials, or they lack a permission."""
     FULL = "full"
+    """The node has reached its limit of connections, ``connections_max``."""
     INCOMPATIBLE = "incompatible"
+    """The node does not support the client's protocol version, or a feature that the request needs."""
     OTHER_CLUSTER = "other_cluster"
+    """The node belongs to another cluster than the one that the client has used."""
     DIVERGED = "diverged"
     """The node has a history of this cluster that a takeover or a restore has replaced."""
     NOT_LEADER = "not_leader"
+    """The request needs the leader, and the node is not the leader."""
     NO_LEADER = "no_leader"
+    """The node knows no leader, or has not heard from one for a while."""
     REFUSED = "refused"
     """The node has declined a request for another reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFailure:
-    """Why the node at ``address`` (``host:port``) could not be used. Programs test ``kind``, and show ``text``."""
+    """Why a node could not be used. It is the ``cause`` of a `ClientState`."""
 
     address: str
+    """The node's address, as ``host:port``."""
     kind: FailureKind
+    """The kind of failure, for a program to test."""
     text: str
+    """A description of the failure, for people."""
 
     def __str__(self) -> str:
         return self.text

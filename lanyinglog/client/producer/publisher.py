@@ -81,7 +81,7 @@ class Publisher(Source, AsyncWithOnly):
         self._settled = 0  # messages, acknowledged or failed
         self._withdrawn = 0  # messages counted in `sent` but withdrawn
         self.acknowledged = 0
-        """Messages acknowledged so far."""
+        """The number of messages that are acknowledged so far."""
         self._seqs: dict[str, tuple[int, int]] = {}
         self.unknown = 0
         """The number of failed messages that may have been stored. Final after the block."""

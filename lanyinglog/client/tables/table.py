@@ -42,11 +42,14 @@ def _checked_seq(min_seq: int) -> int:
 
 
 class TableStat(NamedTuple):
-    """A table's name, its number of rows, and their size in bytes."""
+    """The size of a table, as `Client.tables` lists it."""
 
     table: str
+    """The name of the table."""
     rows: int
+    """The number of its rows."""
     bytes: int
+    """The size of its rows, in bytes."""
 
 
 class RowAccess(Protocol):
@@ -106,6 +109,7 @@ class Table:
 
     def __init__(self, name: str, context: RowAccess) -> None:
         self.name = tables.check_table(name)
+        """The name of the table."""
         self._context = context
 
     def __repr__(self) -> str:

@@ -81,46 +81,63 @@ class VariantReport:
 
 @dataclass(frozen=True, slots=True)
 class BroadcastInfo:
-    """A broadcast's progress and results. Times are in seconds since the epoch.
-
-    - ``audience``: its name, or ``*`` for all users
-    - ``at``: the time for which it was scheduled, if any. ``created`` is then that time too, to the second.
-    - ``members``: of the audience; None until all are read
-    - ``selected``: members in the top share, or all
-    - ``released``: users who were passed to the rules, and from there to the senders
-    - ``sent``, ``failed``, ``skipped``, ``expired``, ``delivered``, ``opened``: the numbers of such receipts
-    - ``waiting``: released users, or their devices, without a receipt yet: in quiet hours, in a queue, or for a retry
-    - ``skipped_by``: ``skipped``, by the code of the reason
-    - ``best``: the index of the variant that the trial chose
-    - ``lift``: None unless it has variants or ``best_time``
-    - ``content``: the notification of each variant, as it was given. `to_json` leaves it out.
-    """
+    """A broadcast's progress and results, as `Broadcasts.info` returns them."""
 
     id: str
+    """The broadcast's id."""
     audience: str
+    """The name of its audience, or ``*`` for all users."""
     category: str | None
+    """Its category, or None."""
     best_time: bool
+    """Whether it wakes each user in the hour in which they usually visit."""
     top: float | None
+    """The share of the audience that it wakes, such as 0.5, or None for all."""
     state: BroadcastState
+    """One of ``queued``, ``scheduled``, ``sending``, ``trial``, ``waiting``, ``paused``, ``done`` and ``cancelled``."""
     created: float
+    """When it was created, in seconds since the epoch. For a scheduled one, this is ``at``, to the second."""
     waits_until: float | None
+    """When it continues, in seconds since the epoch. It is None unless the state is ``scheduled``, ``trial`` or
+    ``waiting``.
+    """
     finished: float | None
+    """When it finished, in seconds since the epoch, or None until then."""
     members: int | None
+    """The number of members of the audience. It is None until all are read."""
     selected: int
+    """The number of members in the top share, or of all if there is no ``top``."""
     released: int
+    """The number of users who were passed to the rules, and from there to the senders."""
     sent: int
+    """The number of ``sent`` receipts: a provider has accepted the notification for a device."""
     failed: int
+    """The number of ``failed`` receipts."""
     skipped: int
+    """The number of ``skipped`` receipts. ``skipped_by`` has their reasons."""
     expired: int
+    """The number of ``expired`` receipts: the TTL ran out first."""
     delivered: int
+    """The number of ``delivered`` receipts, which apps report when a device has received it."""
     opened: int
+    """The number of ``opened`` receipts, which apps report when the user has clicked it."""
     variants: tuple[VariantReport, ...]
+    """The title and the counts of each variant."""
     best: int | None
+    """The index of the variant that the trial chose, or None."""
     lift: LiftReport | None
+    """The comparison with the users who were held out. It is None unless there are variants or ``best_time``."""
     at: float | None = None
+    """The time for which it was scheduled, in seconds since the epoch, or None."""
     content: tuple[Notification, ...] = field(default=(), repr=False, compare=False)
+    """The notification of each variant, as it was given."""
     waiting: int = 0
+    """The number of released users, or of their devices, that have no receipt yet.
+
+    They wait in quiet hours, in a queue, or for a retry.
+    """
     skipped_by: dict[str, int] = field(default_factory=dict, hash=False)
+    """The number of ``skipped`` receipts, by the code of the reason."""
 
     @classmethod
     def of(cls, run: BroadcastRun) -> BroadcastInfo:
@@ -156,6 +173,7 @@ class BroadcastInfo:
         )
 
     def to_json(self) -> dict[str, Any]:
+        """Returns the fields as a dict for JSON, without ``content``."""
         variants = [asdict(variant) for variant in self.variants]
         fields = asdict(replace(self, content=()))
         del fields["content"]  # it is large for a list, and not for everybody who may watch the counts

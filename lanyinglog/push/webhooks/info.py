@@ -37,39 +37,58 @@ UNDELIVERED_S = 60
 
 @dataclass(frozen=True, slots=True)
 class WebhookInfo:
-    """A webhook's settings and state. ``why`` is a word for programs, and ``words`` says the same to people."""
+    """A webhook's settings and state, as `Webhooks.info` returns them."""
 
     name: str
+    """The name of the webhook."""
     url: str
+    """The URL that it sends to."""
     filters: Sequence[str]
+    """The filters of the topics that it sends."""
     created: float
+    """When it was added, in seconds since the epoch."""
     why: str
+    """Its state as a code for programs, such as ``working`` or ``paused``. docs/webhooks.md lists the codes."""
     words: str
+    """The same state as a sentence for people."""
     pushers: int
-    """How many are working for it now. None works for a paused webhook."""
+    """The number of pushers that work for it now. No pusher works for a paused webhook."""
     behind: int
     """An upper bound on the messages that it has yet to deliver."""
     retrying: int
+    """The number of messages that wait for a retry."""
     letters: int
+    """The number of its dead letters."""
     missed: int
     """An upper bound on the messages that retention or a full list of dead letters took, also of other topics."""
     delivered: int
-    """Since it was added. The remaining figures are those of the last hour, and a few seconds old."""
+    """The number of messages that it has delivered since it was added."""
     counts: Mapping[str, int]
+    """The number of the last hour's attempts, by outcome. It is a few seconds old, as are the rate and delays."""
     success_rate: float | None
+    """The share of the last hour's attempts that succeeded, from 0 to 1, or None if there were none."""
     delay_p50_s: float | None
+    """The median time from publication to delivery in the last hour, in seconds, or None without deliveries."""
     delay_p99_s: float | None
+    """The 99th percentile of that time, in seconds, or None without deliveries."""
     answers: Sequence[Mapping[str, Any]]
+    """The receiver's last different answers, newest first. Each has ``answer``, and ``time`` in seconds since the
+    epoch.
+    """
     logs: Sequence[str] = (MAIN,)
     """The logs in which it has a group."""
     concurrency: int | None = None
+    """The most requests under way, for all pushers together, or None for the default."""
     rate: float | None = None
+    """The most requests a second, for all pushers together, or None for no limit."""
     request_timeout_s: float = TIMEOUT_S
+    """How long the receiver may take to answer, in seconds."""
     headers: int = 0
     """How many headers of its own it has."""
 
     @property
     def needs_attention(self) -> bool:
+        """Whether ``why`` names a problem that somebody should look into, such as ``no_pusher`` or ``down``."""
         return self.why in _NEED_ATTENTION
 
     def without_path(self) -> WebhookInfo:
@@ -77,6 +96,7 @@ class WebhookInfo:
         return replace(self, url=origin_of(self.url))
 
     def as_dict(self) -> dict[str, Any]:
+        """Returns the fields as a dict for JSON."""
         return asdict(self)
 
 
