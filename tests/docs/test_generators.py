@@ -2,13 +2,15 @@
 
 import inspect
 import re
+import sys
 
 import pytest
-from generators import COMMITTED, PARTS, PLACEHOLDER, expand, renew
+from generators import COMMITTED, PARTS, PLACEHOLDER, expand, python_api, renew
 from generators.commands import JSON_OUTPUT
 from generators.markup import prose
 from support.manual import ROOT, site_page
 
+import lanyinglog
 from lanyinglog.cli.program import COMMANDS
 from lanyinglog.client.client import Client
 from lanyinglog.gateway.server import ROUTES
@@ -54,10 +56,69 @@ def test_commands_have_their_visible_options_variables_and_output():
 def test_the_python_api_has_signatures_docstrings_and_inherited_members():
     shown = sections("reference/python/client.md")
     methods = {name for name, _ in inspect.getmembers(Client, inspect.isfunction) if not name.startswith("_")}
-    assert {f"Client.{name}" for name in methods} <= set(shown)
+    assert {name for name in methods if f"Client.{name}" not in shown} == {"ask_leader", "wait_routes"}
     assert "async def publish(" in shown["Client.publish"]
     assert prose(inspect.getdoc(Client.publish).partition("\n\n")[0]) in shown["Client.publish"]
     assert "| `seq: int` |" in sections("reference/python/reading.md")["Message"]
+    assert "| `seq: int` |" in sections("reference/python/groups.md")["Job"]
+    assert "| `position: int` |" in sections("reference/python/errors.md")["Conflict"]
+
+
+KETTLE = '''
+class Kettle:
+    """Boils water."""
+
+    def __init__(self, litres: float) -> None:
+        self.litres = litres
+        """How much it holds."""
+        self.is_hot = self.is_empty = False
+
+    def pour(self) -> None:
+        """Pours the water."""
+
+    def boil(self) -> None:
+        """Boils the water."""
+        self.boiled_at = 0
+'''
+KETTLE_LISTED = ["litres", "boil", "pour"]
+KETTLE_HIDDEN = ["is_hot", "is_empty", "boiled_at"]
+
+
+@pytest.fixture
+def kettle(tmp_path, monkeypatch):
+    """The path of a class in a module of its own."""
+    (tmp_path / "kettles.py").write_text(KETTLE)
+    monkeypatch.syspath_prepend(tmp_path)
+    yield "kettles.Kettle"
+    del sys.modules["kettles"]
+
+
+def test_the_python_api_shows_only_the_listed_members_in_their_order(kettle):
+    text = "\n".join(python_api.entry(kettle, {"listed": KETTLE_LISTED, "hidden": KETTLE_HIDDEN}))
+    assert re.findall(r"^### (.*)", text, re.M) == ["Kettle.boil", "Kettle.pour"]
+    assert re.findall(r"^\| `.*", text, re.M) == ["| `litres: float` | How much it holds. |"]
+
+
+@pytest.mark.parametrize(
+    ("listed", "hidden", "problem"),
+    [
+        ([*KETTLE_LISTED, "is_hot"], ["is_empty", "boiled_at"], "Kettle.is_hot .* needs a docstring"),
+        ([*KETTLE_LISTED, "whistle"], KETTLE_HIDDEN, "Kettle.whistle, which does not exist"),
+        (KETTLE_LISTED, [*KETTLE_HIDDEN, "whistle"], "Kettle.whistle, which does not exist"),
+        (KETTLE_LISTED, [*KETTLE_HIDDEN, "pour"], "Kettle.pour twice"),
+        (["litres", "boil"], KETTLE_HIDDEN, "Kettle.pour is public"),
+        (KETTLE_LISTED, ["is_hot", "is_empty"], "Kettle.boiled_at is public"),
+    ],
+    ids=["no meaning", "unknown listed", "unknown hidden", "in both lists", "new method", "new attribute"],
+)
+def test_a_mistake_in_the_members_of_the_python_api_is_refused(kettle, listed, hidden, problem):
+    with pytest.raises(ValueError, match=problem):
+        list(python_api.entry(kettle, {"listed": listed, "hidden": hidden}))
+
+
+def test_the_python_api_has_every_name_that_the_package_exports():
+    shown = {name for names in python_api.PAGES.values() for name in names} | set(python_api.ERRORS)
+    assert set(lanyinglog.__all__) - shown == {"__version__", "errors", "sync"}
 
 
 def test_routes_have_their_parameters_and_schemas():

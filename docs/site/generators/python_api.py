@@ -1,5 +1,8 @@
 """The reference of the Python API, from the signatures and docstrings in the source.
 
+``python_api.toml`` says which names and members the pages show, and in which order. A mistake there, or a missing
+docstring, raises `ValueError`, which fails ``docs --renew`` and the test that the pages are current.
+
 It reads the source, because a running program does not know the docstrings of attributes. The text is then also
 the same under every version of Python.
 """
@@ -12,7 +15,8 @@ import inspect
 import re
 import sys
 import textwrap
-from collections.abc import Iterator, Mapping
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from functools import cache
 from itertools import zip_longest
@@ -20,26 +24,13 @@ from pathlib import Path
 
 from generators.markup import code, paragraphs, prose, table
 
-PAGES: Mapping[str, str] = {
-    "client": "connect from_environment Client ClientState NodeFailure FailureKind sign_token",
-    "publishing": "Publisher BatchBuilder Ack Acks Pending Later DelayedMessage CancelOutcome",
-    "reading": "Message Subscription HistoryPage TopicStat topic_token",
-    "groups": """
-        Jobs Job client.transaction.Transaction current_worker client.handlers.CurrentWorker process_span
-        Fate Fates JobStatus JobState JobPage
-    """,
-    "tables": "Table Row RowPage DELETE Watch TableStat Change Condition",
-    "rooms": "client.rooms.Rooms RoomMember RosterChange room_topic Presence PresenceChange",
-    "push": """
-        client.push.notifications.Notifications client.push.templates.Templates client.push.audiences.Audiences
-        client.push.broadcasts.Broadcasts client.push.webhooks.Webhooks push.broadcasts.report.BroadcastInfo
-        push.webhooks.info.WebhookInfo Notification notification notification_id
-    """,
-    "logins": "client.logins.Logins client.logins.LoginInfo client.logins.ImportedLogins",
-    "outbox": "outbox.insert outbox.notify",
-    "testing": "cli.local.temporary.TemporaryCluster",
-}
+MemberLists = Mapping[str, Sequence[str]]
+"""The ``listed`` and the ``hidden`` members of a class."""
+
+CONTENTS = Path(__file__).with_suffix(".toml")
+PAGES: dict[str, dict[str, MemberLists]] = tomllib.loads(CONTENTS.read_text())
 """The names on each page of ``docs/reference/python``, without the leading ``lanyinglog.``."""
+ERRORS = PAGES.pop("errors")
 SIGNATURE_COLUMNS_MAX = 100
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -49,58 +40,88 @@ Definitions = dict[str, tuple[ast.stmt, str]]
 
 def page(name: str) -> str:
     blocks: list[str] = []
-    for path in PAGES[name].split():
-        blocks += _entry(f"lanyinglog.{path}")
+    for path, lists in PAGES[name].items():
+        blocks += entry(f"lanyinglog.{path}", lists)
     return paragraphs(blocks)
 
 
 def errors() -> str:
-    """Each error, with its bases and the members that it adds to theirs."""
+    """Each class of the module, with its bases and the members that it adds to those of `LanyingError`."""
     module = importlib.import_module("lanyinglog.errors")
+    common = _public_members(module.LanyingError)
+    definitions = _module(module.__name__)
+    if unknown := ERRORS.keys() - definitions.keys():
+        raise ValueError(f"{CONTENTS.name} names errors that do not exist: {', '.join(sorted(unknown))}")
     blocks: list[str] = []
-    for name, (statement, docstring) in _module(module.__name__).items():
-        if name.startswith("_") or not docstring:
+    for name, (statement, docstring) in definitions.items():
+        if name.startswith("_") or not isinstance(statement, ast.ClassDef):
             continue
-        blocks.append(f"## {name}")
-        if isinstance(statement, ast.ClassDef):
-            bases = ", ".join(base for base in map(ast.unparse, statement.bases) if not base.startswith("_"))
-            members = {name: member for name, member in _definitions(statement.body).items() if member[1]}
-            blocks += [_fenced(f"class {name}({bases})"), *_text(docstring), *_members(name, members)]
-        else:
-            blocks += [_fenced(_declaration(name, statement)), *_text(docstring)]
+        members = _public_members(getattr(module, name))
+        if name != "LanyingError":
+            members = {member: definition for member, definition in members.items() if member not in common}
+        bases = ", ".join(base for base in map(ast.unparse, statement.bases) if not base.startswith("_"))
+        _require_meaning(name, docstring)
+        blocks += [f"## {name}", _fenced(f"class {name}({bases})"), *_text(docstring)]
+        blocks += _members(name, _listed(name, members, ERRORS.get(name, {})))
     return paragraphs(blocks)
 
 
-def _entry(path: str) -> Iterator[str]:
+def entry(path: str, lists: MemberLists) -> Iterator[str]:
+    """The section of the class, function or constant ``path``."""
     module, _, name = path.rpartition(".")
     value = getattr(importlib.import_module(module), name)
     statement, docstring = _module(value.__module__)[name]
+    _require_meaning(name, docstring)
     yield f"## {name}"
     yield _fenced(_declaration(path, statement))
     yield from _text(docstring)
     if isinstance(value, type):
-        yield from _members(name, _with_inherited(value))
+        yield from _members(name, _listed(name, _public_members(value), lists))
 
 
-def _with_inherited(owner: type) -> Definitions:
+def _public_members(owner: type) -> Definitions:
+    """The members without a leading underscore, including those that it inherits within its own package."""
+    package = owner.__module__.partition(".")[0]
     members: Definitions = {}
+    assigned: Definitions = {}
     for base in owner.__mro__:
-        if not base.__module__.startswith("lanyinglog."):
+        if base.__module__.partition(".")[0] != package:
             continue
         statement, _ = _module(base.__module__)[base.__name__]
         assert isinstance(statement, ast.ClassDef)
-        for name, member in _definitions(statement.body).items():
-            members.setdefault(name, member)
-    return members
+        assigned = _set_on_self(statement) | assigned
+        members = _definitions(statement.body) | members
+    members = assigned | members
+    return {name: member for name, member in members.items() if not name.startswith("_")}
+
+
+def _listed(owner: str, members: Definitions, lists: MemberLists) -> Definitions:
+    """The listed members, in their order. Raises `ValueError` unless the two lists name each member exactly once."""
+    listed = lists.get("listed", ())
+    named = [*listed, *lists.get("hidden", ())]
+    for name in named:
+        if name not in members:
+            raise ValueError(f"{CONTENTS.name} names {owner}.{name}, which does not exist")
+        if named.count(name) > 1:
+            raise ValueError(f"{CONTENTS.name} names {owner}.{name} twice")
+    for name, (_, docstring) in members.items():
+        if name not in named:
+            raise ValueError(f"{owner}.{name} is public: add it to `listed` or `hidden` in {CONTENTS.name}")
+        if name in listed:
+            _require_meaning(f"{owner}.{name}", docstring)
+    return {name: members[name] for name in listed}
+
+
+def _require_meaning(name: str, docstring: str) -> None:
+    if not docstring.strip():
+        raise ValueError(f"{name} is in the Python reference, so it needs a docstring")
 
 
 def _members(owner: str, members: Definitions) -> Iterator[str]:
-    """A table of the public attributes and properties, and then a section for each public method."""
+    """A table of the attributes and properties, and then a section for each method."""
     attributes = []
     methods: list[str] = []
     for name, (statement, docstring) in members.items():
-        if name.startswith("_"):
-            continue
         if isinstance(statement, Function) and not _is_property(statement):
             methods += [f"### {owner}.{name}", _fenced(_declaration(name, statement)), *_text(docstring)]
         else:
@@ -143,21 +164,44 @@ def _definitions(body: list[ast.stmt]) -> Definitions:
                 pass
             case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
                 found[statement.name] = (statement, ast.get_docstring(statement) or "")
-                if statement.name == "__init__":
-                    found = _assigned_to_self(statement.body) | found
+                if isinstance(statement, ast.FunctionDef) and statement.name == "__init__":
+                    found = _assigned_in_constructor(statement) | found
             case ast.AnnAssign(target=ast.Name(id=name)) | ast.Assign(targets=[ast.Name(id=name)]):
                 found[name] = (statement, _string(following))
+            case ast.Assign(targets=targets):
+                for target in targets:
+                    if isinstance(target, ast.Name):
+                        found[target.id] = (ast.Pass(), _string(following))
     return found
 
 
-def _assigned_to_self(body: list[ast.stmt]) -> Definitions:
+def _assigned_in_constructor(constructor: Function) -> Definitions:
+    """The attributes that ``__init__`` sets. One that is set to a parameter has the type of that."""
+    parameters = [*constructor.args.args, *constructor.args.kwonlyargs]
+    types = {parameter.arg: parameter.annotation for parameter in parameters}
     found: Definitions = {}
-    for statement, following in zip_longest(body, body[1:]):
-        match statement:
-            case ast.AnnAssign(target=ast.Attribute(value=ast.Name(id="self"), attr=name), annotation=annotation):
-                found[name] = (ast.AnnAssign(ast.Name(name), annotation, simple=1), _string(following))
-            case ast.Assign(targets=[ast.Attribute(value=ast.Name(id="self"), attr=name)]):
-                found[name] = (ast.Pass(), _string(following))  # its first value would tell a reader nothing
+    for statement, following in zip_longest(constructor.body, constructor.body[1:]):
+        if isinstance(statement, ast.AnnAssign):
+            annotation: ast.expr | None = statement.annotation
+        elif isinstance(statement, ast.Assign):
+            annotation = types.get(ast.unparse(statement.value))
+        else:
+            continue
+        for name in _set_on_self(statement):
+            declaration: ast.stmt = ast.Pass()  # its first value would tell a reader nothing
+            if annotation is not None:
+                declaration = ast.AnnAssign(ast.Name(name), annotation, simple=1)
+            found[name] = (declaration, _string(following))
+    return found
+
+
+def _set_on_self(tree: ast.stmt) -> Definitions:
+    """The attributes of ``self`` that are set anywhere in ``tree``, without types or docstrings."""
+    found: Definitions = {}
+    for node in ast.walk(tree):
+        match node:
+            case ast.Attribute(value=ast.Name(id="self"), attr=name, ctx=ast.Store()):
+                found[name] = (ast.Pass(), "")
     return found
 
 
