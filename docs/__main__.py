@@ -73,7 +73,7 @@ def renew() -> int:
 
 def build(output: Path) -> str | None:
     """Replaces the site in ``output``. Returns what is wrong if it can't."""
-    from generators import expand
+    from generators import expand, python_api
 
     if output.exists() and any(output.iterdir()) and not (output / "search.json").exists():
         return f"{output} holds something else than the site; choose another --output"
@@ -82,6 +82,8 @@ def build(output: Path) -> str | None:
         return f"the navigation in {SETTINGS.relative_to(ROOT)} lacks {', '.join(forgotten)}"
     if missing := sorted(str(page.relative_to(ROOT)) for page in pages if not page.exists()):
         return f"the navigation in {SETTINGS.relative_to(ROOT)} names {', '.join(missing)}, which does not exist"
+    if mistake := python_api.mistake():
+        return mistake
     texts = {page: expand(page.read_text(), page) for page in pages}
     with tempfile.TemporaryDirectory(prefix="lanyinglog-site-") as name:
         project = Path(name)

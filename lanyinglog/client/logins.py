@@ -21,7 +21,7 @@ class LoginInfo(NamedTuple):
     name: str
     """The user name."""
     key: str
-    """The name of the access key whose rights the login has."""
+    """The name of the signing key whose rights the login has."""
     in_topics: str
     """The user name as it is spelled in topics, which is what ``{sub}`` stands for."""
     cost: str

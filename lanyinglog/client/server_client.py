@@ -23,7 +23,7 @@ class ServerClient(Client):
         return cast(ServerClient, super().log(name))
 
     async def with_newest_routes(self, call: Callable[[Routes], Awaitable[calls.T]], *, timeout: float) -> calls.T:
-        """Returns ``call(routes)``. If a node refuses that call because the routes are others, it is repeated."""
+        """Returns ``call(routes)``. If a node refuses that call because the routes have changed, it is repeated."""
         return await self._logs.routed(call, timeout=timeout)
 
     async def newest_seq_in(self, log: str, *, timeout: float) -> int:

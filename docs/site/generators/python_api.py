@@ -1,7 +1,7 @@
 """The reference of the Python API, from the signatures and docstrings in the source.
 
 ``python_api.toml`` says which names and members the pages show, and in which order. A mistake there, or a missing
-docstring, raises `ValueError`, which fails ``docs --renew`` and the test that the pages are current.
+docstring, raises `ValueError`, which fails the site's build, ``docs --renew`` and the test that the pages are current.
 
 It reads the source, because a running program does not know the docstrings of attributes. The text is then also
 the same under every version of Python.
@@ -36,6 +36,17 @@ SIGNATURE_COLUMNS_MAX = 100
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 Definitions = dict[str, tuple[ast.stmt, str]]
 """The statement that defines each name of a module or class, and its docstring."""
+
+
+def mistake() -> str | None:
+    """Returns the first reason why a page can't be generated, such as a listed member without a docstring."""
+    try:
+        for name in PAGES:
+            page(name)
+        errors()
+    except ValueError as error:
+        return str(error)
+    return None
 
 
 def page(name: str) -> str:

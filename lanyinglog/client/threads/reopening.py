@@ -120,7 +120,10 @@ def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[
 
 
 def _set_aside(wrapper: ReopeningWrapper[Any]) -> None:
-    """Makes a wrapper that the test has made open again for later tests."""
+    """Detaches a wrapper from the cluster of the test that created it, so that it opens anew in a later test.
+
+    What it had opened is kept in ``_opened_by_test``. A wrapper whose own client was not redirected stays as it is.
+    """
     opened = {name: vars(wrapper)[name] for name in _ATTRIBUTES if name in vars(wrapper)}
     if wrapper._owns_loop:
         client = opened.get("_wrapped")

@@ -30,7 +30,9 @@ def _metrics(census: Census) -> Iterator[Metric]:
 
     yield gauge("groups", "Number of consumer groups in the log.", census.groups)
     yield gauge("groups_count_age_seconds", "How long ago the leader began to count these values.", age_s)
-    yield gauges("group_lag_messages", "An upper bound of the unsettled messages.", "group", by_group("behind"))
+    yield gauges(
+        "group_lag_messages", "The consumer lag: an upper bound of the unsettled messages.", "group", by_group("behind")
+    )
     yield gauges("group_in_flight_messages", "Messages that the group's workers hold.", "group", by_group("held"))
     yield gauges("group_retrying_messages", "Failed messages that wait for redelivery.", "group", by_group("failed"))
     text = "Dead letters that were neither redriven nor dropped."

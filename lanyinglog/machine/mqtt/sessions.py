@@ -526,7 +526,7 @@ class MqttSessions:
 
     def _duty_expire(self, at: ApplyContext, key: str, read_seq: int) -> None:
         """Raises `Lost` if the retained row ``key`` may have changed since the leader read it at ``read_seq``.
-        Otherwise the command's batch deletes it. Only earlier releases propose this.
+        Otherwise the command's batch deletes it.
 
         Only earlier releases propose it.
         """
