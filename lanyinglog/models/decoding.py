@@ -24,7 +24,7 @@ from lanyinglog.models.delegates import Decode, Delegate, decoder_with_delegates
 from lanyinglog.models.encoding import TYPES_MAX, is_pydantic, to_builtins
 from lanyinglog.models.renaming import ReadAttempt, Renamed, Renaming, warn_of_unread
 from lanyinglog.models.schemas import pydantic_core
-from lanyinglog.models.sqlmodel_rows import is_table_class, validate_row
+from lanyinglog.models.sqlmodel_rows import is_table_class, row_reader
 
 _UNEXPECTED_INPUT = (AttributeError, LookupError, TypeError)
 """How a validator fails on a value that it was not written for. pydantic does not catch these."""
@@ -62,7 +62,7 @@ def _new_decoder(kind: Any) -> Decode:
     if is_pydantic(kind):
         validate = kind.__pydantic_validator__.validate_json  # first, because it completes a deferred model
         if is_table_class(kind):
-            validate = partial(validate_row, kind)
+            validate = row_reader(kind)
         return partial(_decode_pydantic, validate, AliasMap(kind.__pydantic_core_schema__))
     try:
         return _delegating_decoder(kind)

@@ -1,24 +1,28 @@
-"""Reads a SQLModel table class, which pydantic builds through a constructor that validates nothing."""
+"""Reads a SQLModel table class, which pydantic builds through a constructor that converts nothing."""
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
 from typing import Any
-
-from lanyinglog.models.documents import parse, write
 
 
 def is_table_class(kind: Any) -> bool:
     return hasattr(kind, "__sqlmodel_relationships__") and bool(kind.model_config.get("table"))
 
 
-def validate_row(kind: Any, payload: bytes) -> Any:
-    """Returns ``payload`` as an object of the table class ``kind``, with validated fields. Raises `ValueError`."""
-    document = parse(payload.decode())
-    if isinstance(document, dict):
-        for name, field in kind.model_fields.items():
-            key = field.alias or name
-            if field.default is None and document.get(key) is None:
-                document.pop(key, None)  # as with ``id: int = Field(default=None)``, before the database sets it
-    validated = object.__new__(kind)
-    kind.__pydantic_validator__.validate_json(write(document), self_instance=validated)  # this skips the constructor
-    return kind(**vars(validated))  # only the constructor registers the object with SQLAlchemy
+def row_reader(kind: Any) -> Callable[[bytes], Any]:
+    """Returns a function that converts a payload's values to their fields' types, and constructs a ``kind`` of them.
+
+    That function raises `ValueError` for a value that can't be converted. It checks no more, because a row is
+    published as it was constructed: a field may be null, missing or beyond its limits until the database gets it.
+    """
+    types_by_key = {}
+    for name, field in kind.model_fields.items():
+        types_by_key[name] = types_by_key[field.alias or name] = field.annotation | None
+    # pydantic has imported this module, and refuses the standard library's TypedDict before Python 3.12.
+    columns = sys.modules["typing_extensions"].TypedDict(kind.__name__, types_by_key, total=False)
+    columns.__pydantic_config__ = {**kind.model_config, "extra": "allow", "alias_generator": None}
+    convert = sys.modules["pydantic"].TypeAdapter(columns).validate_json
+    construct = kind.__pydantic_validator__.validate_python  # the constructor and the model's own validators
+    return lambda payload: construct(convert(payload), strict=False)

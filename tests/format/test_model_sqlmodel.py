@@ -5,6 +5,7 @@ from decimal import Decimal
 from uuid import UUID, uuid4
 
 import pytest
+from pydantic import model_validator
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from lanyinglog.format.content import as_json, encode_payload
@@ -21,6 +22,19 @@ class Order(SQLModel, table=True):
 class Item(SQLModel, table=True):
     id: int | None = Field(default=None, primary_key=True)
     order_id: int = Field(foreign_key="order.id")
+
+
+class Account(SQLModel, table=True):
+    id: int = Field(primary_key=True)
+    password: str = Field(exclude=True)
+    name: str = Field(max_length=3)
+    status: str = "new"
+    balance: Decimal = Field(default=Decimal(0), decimal_places=2, alias="balanceEur")
+
+    @model_validator(mode="after")
+    def strip_name(self):
+        self.name = self.name.strip()
+        return self
 
 
 def read_back(value, kind):
@@ -47,6 +61,16 @@ def test_the_amounts_of_a_list_of_rows_add_up():
 def test_a_payload_that_is_no_such_row_is_invalid(payload):
     with pytest.raises(ValueError, match="not a valid Order"):
         read_back(payload, Order)
+
+
+def test_a_row_is_read_although_it_lacks_fields_or_exceeds_their_limits():
+    account = read_back(Account(password="secret", name=" Anna", status=None, balanceEur=Decimal("4.879")), Account)
+    assert (account.id, account.password, account.name, account.status) == (None, None, "Anna", None)
+    assert account.balance == Decimal("4.879")
+
+
+def test_a_partial_update_sets_only_the_fields_of_its_payload():
+    assert read_back({"id": 1, "name": "Li"}, Account).model_dump(exclude_unset=True) == {"id": 1, "name": "Li"}
 
 
 def test_a_row_that_was_read_can_be_stored():
