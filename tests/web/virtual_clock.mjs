@@ -18,6 +18,15 @@ for (const name of ["connect", "write", "emit"]) {
   }
 }
 
+/** The digests that other threads are computing, as for `publishOnce`. Time must not pass meanwhile. */
+const digests = new Set()
+const { digest } = crypto.subtle
+crypto.subtle.digest = (...given) => {
+  const result = digest.apply(crypto.subtle, given)
+  digests.add(result)
+  return result.finally(() => digests.delete(result))
+}
+
 let now = +searchParams.get("now")
 let lastId = 0
 let isRunning = false
@@ -27,11 +36,12 @@ const timers = new Map()
 async function settle() {
   do {
     hasTraffic = false
+    await Promise.allSettled(digests)
     await new Promise(setImmediate)
     servers.write(String(now))
     await once(servers, "data")
     await new Promise(setImmediate)
-  } while (hasTraffic)
+  } while (hasTraffic || digests.size)
 }
 
 async function run() {
