@@ -1,7 +1,7 @@
 """``python3 .ci/install.py PREFIX``: installs the missing programs of ``tests/support/prerequisites.py``.
 
 Debian's packages need root or sudo. Those of conda-forge need micromamba, and go to PREFIX/PACKAGE. It prints
-what can't be had here, one name a line, and fails if an installation fails.
+what tests may lack here, one name a line, and fails if an installation fails.
 """
 
 from __future__ import annotations
@@ -34,12 +34,13 @@ fi
 
 def main(prefix: Path) -> None:
     checkout.ensure([__file__, str(prefix)], extra="test")
-    from support.prerequisites import HISTORY, PREREQUISITES, RIGHTS_AND_SETTINGS  # it imports pytest
+    from support.prerequisites import HISTORY, NEVER_INSTALLED, PREREQUISITES, RIGHTS_AND_SETTINGS  # it imports pytest
 
     missing = {name: needed for name, needed in PREREQUISITES.items() if not needed.is_met}
     installed = _from_debian({name: needed.debian.split() for name, needed in missing.items() if needed.debian})
     installed += _from_conda({name: needed.conda for name, needed in missing.items() if needed.conda}, prefix)
-    print(*(name for name in missing if name not in (*installed, HISTORY)), *RIGHTS_AND_SETTINGS, sep="\n")
+    unavailable = [name for name in missing if name not in (*installed, HISTORY)]
+    print(*unavailable, *RIGHTS_AND_SETTINGS, *NEVER_INSTALLED, sep="\n")
 
 
 def _from_debian(wanted: dict[str, list[str]]) -> list[str]:

@@ -99,10 +99,12 @@ RIGHTS_AND_SETTINGS = {
     "more open files": "raise the hard limit of open files (ulimit -Hn)",
 }
 """No package provides these. ``jepsen-style`` and the compatibility tests check them themselves."""
+NEVER_INSTALLED = {"a virtual machine": "apt install qemu-system-x86 mmdebstrap nbdkit xfsprogs"}
+"""CI allows a skip for these, because their packages are large and only one scheduled check uses them."""
 _REMEDIES = {
     **{name: prerequisite.remedy for name, prerequisite in PREREQUISITES.items()},
     **RIGHTS_AND_SETTINGS,
-    "a virtual machine": "apt install qemu-system-x86 mmdebstrap nbdkit xfsprogs",
+    **NEVER_INSTALLED,
     "the packages of Maven": "let Maven reach its central repository or a mirror",
     "the packages of npm": "let npm reach its registry or a mirror",
 }
