@@ -38,7 +38,8 @@ def script_of(readme: str) -> str:
     _excerpt, *blocks = re.findall(r"(.*?)```(\w+)\n(.*?)```", readme, re.S)
     for text, language, block in blocks:
         if "lanyinglog work" in block:
-            steps.append(until_it_prints(block, "cooking one tea"))
+            *earlier_commands, worker = block.splitlines()
+            steps += [*earlier_commands, until_it_prints(worker, "cooking one tea")]
         elif language == "sh":
             steps.append(block)
         elif language == "js":
