@@ -237,6 +237,11 @@ def dashboard_findings(site):
         return json.load(page)["findings"]
 
 
+def all_are_ready(scrape):
+    ready = [float(value) for series, value in scrape.items() if series.startswith("lanyinglog_ready{")]
+    return ready == [1] * len(NODES)
+
+
 def check_alerts(directory, scrapes, expected):
     """Lets Prometheus evaluate ``scrapes``, one for each minute."""
     names = {series for scrape in scrapes for series in scrape}
@@ -271,7 +276,8 @@ def test_all_tools_say_what_the_table_says(name, site, tmp_path):
         until(lambda: failed_checks(dashboard_findings(site)), lambda checks: checks == as_list(expected.banner))
         scrapes = [site.scrape()] * WATCHED_MINUTES
     if name in PASSING_STATES:
-        scrapes[2:] = [site.scrape()] * (WATCHED_MINUTES - 2)
+        afterwards = until(site.scrape, all_are_ready)  # a node that has just started needs a moment
+        scrapes[2:] = [afterwards] * (WATCHED_MINUTES - 2)
     assert status.code == 0
     assert (expected.status or "") in status.err
     assert len(status.err.splitlines()) == len(as_list(expected.status))
