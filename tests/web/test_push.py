@@ -1,4 +1,4 @@
-"""Push from end to end, as the README describes it: real nodes, a real pusher, and Chromium.
+"""Push from end to end, as its guide describes it: real nodes, a real pusher, and Chromium.
 
 Chromium has no push service here, and must not look for one. So pages get a subscription whose endpoint is a mock on
 loopback. The test decrypts what the pusher posts there, and hands it to the service worker as a push service would.
@@ -26,10 +26,10 @@ from gateway.push_port import KEYS, PUBLIC, Port, bearer, inbox_stream
 from support.browser import WAIT_S_MAX, Browser
 from support.cli_process import Cluster, run
 from support.prerequisites import needs
+from support.web.push_cluster import GUIDE, add_web_push, from_guide, origin_of, wait_for_pusher, wait_for_receipt
 from support.web.push_cluster import cluster as cluster
-from support.web.push_cluster import from_readme, origin_of, wait_for_pusher, wait_for_receipt
 from support.webhook_receiver import receiving
-from web.node import ROOT, needs_node, start
+from web.node import needs_node, start
 
 import lanyinglog.sync
 from lanyinglog.push.providers.tokens import to_base64
@@ -91,8 +91,8 @@ def push_service() -> Iterator[PushService]:
 def test_a_closed_page_is_woken_shows_the_notification_and_sends_receipts(
     cluster: Cluster, push_service: PushService, tmp_path: Path
 ) -> None:
-    origin, token = origin_of(cluster), from_readme(cluster, "token").out.decode().strip()
-    assert "http://127.0.0.1:7620/inbox#token=" in (ROOT / "README.md").read_text()
+    origin, token = origin_of(cluster), from_guide(cluster, "token").out.decode().strip()
+    assert "/inbox#token=" in GUIDE.read_text()
     with Browser(tmp_path, f"{origin}/inbox#token={token}", NO_OUTSIDE) as browser:
         browser.allow_notifications(origin)
         browser.wait("document.querySelector('h1')?.textContent === 'Notifications are off'")
@@ -100,7 +100,7 @@ def test_a_closed_page_is_woken_shows_the_notification_and_sends_receipts(
         browser.wait("document.querySelector('h1').textContent === 'Notifications are on'")
         browser.close_page()
 
-        id = from_readme(cluster, "notify", "--body", MARKUP).rows[0]["id"]
+        id = from_guide(cluster, "notify", "--body", MARKUP).rows[0]["id"]
         pushed = push_service.next_push()
         for _ in range(2):  # delivery is at least once
             browser.deliver_push(f"{origin}/lanyinglog-push/", pushed)
@@ -165,7 +165,7 @@ def test_two_apps_on_one_origin_have_their_own_keys_subscriptions_and_receipts(
     cluster: Cluster, push_service: PushService, tmp_path: Path
 ) -> None:
     origin = origin_of(cluster)
-    assert from_readme(cluster, "provider add", "--service", "127.0.0.1", "--name", "seller").code == 0
+    assert add_web_push(cluster, "--name", "seller").code == 0
     token = run("token", str(cluster.directory / "web.pem"), "carl", "--server", cluster.server).out.decode()
     with (
         lanyinglog.sync.connect(cluster.server) as client,

@@ -19,17 +19,19 @@ from support.browser import WAIT_S_MAX
 from support.cli_process import Cluster, run
 from support.ports import free_port
 
+GUIDE = ROOT / "docs" / "browsers-and-phones.md"
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster after the README's commands that set up push. Its directory has the key ``web.pem``."""
+    """A cluster that is set up for Web Push. Its directory has the key ``web.pem``."""
     cluster = Cluster(tmp_path_factory.mktemp("push") / "my-cluster", free_port(), with_pusher=True)
     with ExitStack() as stack:
         stack.callback(cluster.stop)
         assert cluster.start().code == 0
         assert run("provider", "add", "console", "--dir", str(cluster.directory)).code == 0  # for `PHONE`
-        assert from_readme(cluster, "provider add", "--service", "127.0.0.1").code == 0
-        assert from_readme(cluster, "key add").code == 0
+        assert add_web_push(cluster).code == 0
+        assert from_guide(cluster, "key add").code == 0
         trio.run(wait_for_pusher, cluster)
         yield cluster
 
@@ -42,12 +44,15 @@ async def wait_for_pusher(cluster: Cluster, provider: str = "webpush") -> None:
                 await trio.sleep(0.1)
 
 
-def from_readme(cluster: Cluster, beginning: str, *more: str) -> Any:
-    """Runs the README's command that has this ``beginning``."""
-    line = re.search(rf"lanyinglog ({beginning} [^#)\n]*)", (ROOT / "README.md").read_text())[1]
-    with chdir(cluster.directory.parent):
-        server = () if "--dir" in line else ("--server", cluster.server)
-        return run(*shlex.split(line), *more, *server)
+def add_web_push(cluster: Cluster, *more: str) -> Any:
+    return run("provider", "add", "webpush", "--service", "127.0.0.1", *more, "--dir", str(cluster.directory))
+
+
+def from_guide(cluster: Cluster, beginning: str, *more: str) -> Any:
+    """Runs the command of `GUIDE` that has this ``beginning``, in the cluster's directory."""
+    line = re.search(rf"lanyinglog ({beginning} [^#)\n]*)", GUIDE.read_text())[1]
+    with chdir(cluster.directory):
+        return run(*shlex.split(line), *more, "--dir", str(cluster.directory))
 
 
 def origin_of(cluster: Cluster) -> str:
