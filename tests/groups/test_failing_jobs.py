@@ -134,6 +134,19 @@ async def test_a_new_leader_finds_a_broken_worker_again(mode, autojump_clock):
         assert (await settled(node))["letters"] == 0
 
 
+async def test_a_worker_between_two_polls_keeps_the_circuit_of_a_failing_one_open(autojump_clock):
+    bad = broken()
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs:
+        await node.publish([None])
+        (await anext(jobs)).ack()
+        with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+            await anext(jobs)
+        async with working(node, bad):
+            await node.publish([None] * 200)
+            await trio.sleep(COOLDOWN_S - 1)
+    assert FAILED_JOBS <= len(bad.failed) < 50
+
+
 async def test_a_failing_worker_gets_all_jobs_once_the_healthy_one_has_left(autojump_clock):
     bad = broken()
     async with virtual_node() as node, working(node, bad, backoff=60):
