@@ -1,4 +1,8 @@
-"""One of two workers lacks its secret, and fails each job at once. No job becomes a dead letter."""
+"""One of two workers lacks its secret, and fails each job at once. No job becomes a dead letter.
+
+The group has the default number of attempts. With only a few, the broken worker may use them up before it is found,
+which happens anew after each election (``docs/failing-jobs.md``).
+"""
 
 from __future__ import annotations
 
@@ -32,14 +36,17 @@ def broken_worker(deployment: Deployment) -> Iterator[Callable[[], None]]:
             failed.append(job.seq)
             job.fail("no secret")
 
+    def unsent_receipts() -> list[str]:
+        return [f"the receipt {seq} was not sent, and has failed {failed.count(seq)} times" for seq in published - done]
+
     with (
-        client.work(GROUP, TOPIC, start="new", max_deliver=4) as healthy,
+        client.work(GROUP, TOPIC, start="new") as healthy,
         client.work(GROUP) as broken,
         deployment.repeating(send_receipt, 0),
         deployment.repeating(fail, 0),
     ):
         yield publish
-        wait_until(lambda: published - done and f"the receipts {sorted(published - done)} were not sent")
+        wait_until(unsent_receipts)
     require(bool(failed), "the broken worker got no job")
     deployment.figures["attempts of the broken worker"] = len(failed)
     deployment.run(f"group remove {GROUP} --yes")
