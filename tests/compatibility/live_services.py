@@ -17,6 +17,7 @@ from compatibility import (
     live_increments,
     live_operations,
     live_sums,
+    live_webhook_state,
     program,
     stored_applications,
     stored_campaigns,
@@ -179,6 +180,8 @@ def tour() -> Facts:
         if stored_fates.IN_RELEASE:
             facts |= live_fates.tour(node, web, token)
             facts |= _routes(web, token, ids, live_fates.REQUESTS)
+        if live_webhook_state.IN_RELEASE:
+            facts |= live_webhook_state.tour(node)
     return {name: value for name, value in facts.items() if not _TIMING.search(name)}
 
 

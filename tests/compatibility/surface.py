@@ -11,7 +11,7 @@ from compatibility.facts import Facts, broken
 _PLUMBING = {
     "Acks": "batches",
     "Audiences": "check_exists",
-    "Client": "ask_leader routes unanswered wait_routes",
+    "Client": "ask_leader onAttempts routes unanswered wait_routes",
     "Condition": "checked",
     "Device": "aliases suspended_with",
     "Explanation": "is_queued",
