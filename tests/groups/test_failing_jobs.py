@@ -134,9 +134,9 @@ async def test_a_new_leader_finds_a_broken_worker_again(mode, autojump_clock):
         assert (await settled(node))["letters"] == 0
 
 
-async def test_a_worker_between_two_polls_keeps_the_circuit_of_a_failing_one_open(autojump_clock):
+async def test_a_worker_that_sleeps_after_a_poll_does_not_limit_a_failing_one(autojump_clock):
     bad = broken()
-    async with virtual_node() as node, node.client.work(GROUP, TOPIC) as jobs:
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, backoff=60) as jobs:
         await node.publish([None])
         (await anext(jobs)).ack()
         with pytest.raises(trio.TooSlowError), trio.fail_after(1):
@@ -144,7 +144,7 @@ async def test_a_worker_between_two_polls_keeps_the_circuit_of_a_failing_one_ope
         async with working(node, bad):
             await node.publish([None] * 200)
             await trio.sleep(COOLDOWN_S - 1)
-    assert FAILED_JOBS <= len(bad.failed) < 50
+    assert len(bad.failed) == 200
 
 
 async def test_a_failing_worker_gets_all_jobs_once_the_healthy_one_has_left(autojump_clock):
