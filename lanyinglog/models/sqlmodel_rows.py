@@ -22,7 +22,12 @@ def row_reader(kind: Any) -> Callable[[bytes], Any]:
         types_by_key[name] = types_by_key[field.alias or name] = field.annotation | None
     # pydantic has imported this module, and refuses the standard library's TypedDict before Python 3.12.
     columns = sys.modules["typing_extensions"].TypedDict(kind.__name__, types_by_key, total=False)
-    columns.__pydantic_config__ = {**kind.model_config, "extra": "allow", "alias_generator": None}
+    columns.__pydantic_config__ = {
+        **kind.model_config,
+        "extra": "allow",
+        "alias_generator": None,
+        "coerce_numbers_to_str": True,
+    }
     convert = sys.modules["pydantic"].TypeAdapter(columns).validate_json
     construct = kind.__pydantic_validator__.validate_python  # the constructor and the model's own validators
     return lambda payload: construct(convert(payload), strict=False)

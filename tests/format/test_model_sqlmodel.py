@@ -69,6 +69,10 @@ def test_a_row_is_read_although_it_lacks_fields_or_exceeds_their_limits():
     assert account.balance == Decimal("4.879")
 
 
+def test_a_number_in_a_text_field_becomes_text():
+    assert read_back({"id": 1, "name": 12345}, Account).name == "12345"
+
+
 def test_a_partial_update_sets_only_the_fields_of_its_payload():
     assert read_back({"id": 1, "name": "Li"}, Account).model_dump(exclude_unset=True) == {"id": 1, "name": "Li"}
 
