@@ -126,7 +126,7 @@ class Subscription:
 
 def encode_run(topic: str, payloads: list[bytes]) -> bytes:
     body = b"\0" + b"".join(struct.pack("<I", len(payload)) for payload in payloads) + b"".join(payloads)
-    rest = struct.pack("<BBHII", 1, 0, len(topic), len(payloads), len(body)) + topic.encode() + body
+    rest = struct.pack("<BBHII", 1, 0, len(topic.encode()), len(payloads), len(body)) + topic.encode() + body
     return struct.pack("<II", len(rest) + 4, crc32c(rest)) + rest
 
 

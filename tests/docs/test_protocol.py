@@ -127,7 +127,7 @@ def client(node_port: int) -> Iterator[PlainClient]:
 
 def test_a_client_written_from_the_page_publishes_and_reads(client: PlainClient):
     producer = bytes(range(16))
-    runs = [plain.encode_run("orders.eu", [b"one", b"two"]), plain.encode_run("orders.us", [b"three"])]
+    runs = [plain.encode_run("orders.eu", [b"one", b"two"]), plain.encode_run("orders.中国", [b"three"])]
     batch = plain.encode_batch(producer, 1, runs)
     kind, request, acked, _ = client.ask(plain.PUBLISH, 7, {"log": "main"}, batch)
     assert (kind, request, acked["first_seq"], acked["count"], acked["duplicate"]) == (plain.ACKED, 7, 1, 3, False)
@@ -144,7 +144,7 @@ def test_a_client_written_from_the_page_publishes_and_reads(client: PlainClient)
     timestamp = acked["timestamp"]
     assert plain.decode_push(header, body) == [
         (2, timestamp + 1, "orders.eu", b"two"),
-        (3, timestamp + 2, "orders.us", b"three"),
+        (3, timestamp + 2, "orders.中国", b"three"),
     ]
 
 
