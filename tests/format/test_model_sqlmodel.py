@@ -2,11 +2,13 @@
 
 from datetime import UTC, datetime
 from decimal import Decimal
+from enum import Enum
+from pathlib import Path
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import model_validator
-from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
+from pydantic import UUID4, BaseModel, HttpUrl, NaiveDatetime, PositiveInt, model_validator
+from sqlmodel import JSON, AutoString, Field, Relationship, Session, SQLModel, create_engine
 
 from lanyinglog.format.content import as_json, encode_payload
 
@@ -37,9 +39,46 @@ class Account(SQLModel, table=True):
         return self
 
 
+class Carrier(Enum):
+    POST = "post"
+
+
+class Shipment(SQLModel, table=True):
+    id: UUID4 | None = Field(default=None, primary_key=True)
+    carrier: Carrier
+    sent_at: NaiveDatetime | None
+    boxes: PositiveInt | None
+
+
+class Address(BaseModel):
+    city: str
+
+
+class Customer(SQLModel, table=True):
+    id: int = Field(primary_key=True)
+    address: Address = Field(sa_type=JSON)
+    devices: list[UUID] = Field(sa_type=JSON)
+    tags: set[str] = Field(sa_type=JSON)
+    website: HttpUrl = Field(sa_type=AutoString)
+    photo: Path
+
+
 def read_back(value, kind):
     payload, _ = encode_payload(value, None)
     return as_json(payload, 1, kind)
+
+
+def stored(row):
+    """The values of ``row`` after a database has stored it."""
+    engine = create_engine("sqlite://")
+    SQLModel.metadata.create_all(engine)
+    try:
+        with Session(engine) as session:
+            session.add(row)
+            session.commit()
+            return {name: getattr(row, name) for name in type(row).model_fields}
+    finally:
+        engine.dispose()
 
 
 def new_order(price, **more):
@@ -69,8 +108,15 @@ def test_a_row_is_read_although_it_lacks_fields_or_exceeds_their_limits():
     assert account.balance == Decimal("4.879")
 
 
-def test_a_number_in_a_text_field_becomes_text():
-    assert read_back({"id": 1, "name": 12345}, Account).name == "12345"
+def test_an_optional_field_is_converted_without_its_limits():
+    id = uuid4()
+    shipment = read_back({"id": str(id), "carrier": "post", "sent_at": "2026-05-01T08:00", "boxes": "0"}, Shipment)
+    assert (shipment.id, shipment.carrier, shipment.boxes) == (id, Carrier.POST, 0)
+    assert shipment.sent_at == datetime.fromisoformat("2026-05-01T08:00")
+
+
+def test_a_number_in_a_text_field_is_left_to_the_database():
+    assert read_back({"id": 1, "name": "Li", "status": 12345}, Account).status == 12345
 
 
 def test_a_partial_update_sets_only_the_fields_of_its_payload():
@@ -79,10 +125,16 @@ def test_a_partial_update_sets_only_the_fields_of_its_payload():
 
 def test_a_row_that_was_read_can_be_stored():
     order = new_order("4.10")
-    engine = create_engine("sqlite://")
-    SQLModel.metadata.create_all(engine)
-    with Session(engine) as session:
-        session.add(read_back(order, Order))
-        session.commit()
-        assert session.get(Order, 1).customer == order.customer
-    engine.dispose()
+    assert stored(read_back(order, Order))["customer"] == order.customer
+
+
+def test_the_values_of_json_and_text_columns_stay_as_the_database_takes_them():
+    customer = {
+        "id": 1,
+        "address": {"city": "Bonn"},
+        "devices": [str(uuid4())],
+        "tags": ["new"],
+        "website": "https://shop.example",
+        "photo": "photos/1.png",
+    }
+    assert stored(read_back(customer, Customer)) == customer
