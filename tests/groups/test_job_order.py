@@ -42,14 +42,20 @@ def slow_after(quick_jobs):
     return lambda job: int(job.seq > quick_jobs)
 
 
+async def wait_all_prefetched(node):
+    """Waits until the middle of job 901. At its start, a delivery may still be on the way."""
+    await node.wait_started(901)
+    await trio.sleep(0.5)
+    assert node.received == node.published
+
+
 @NEAR_AND_DISTANT
 @pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
 async def test_a_pause_takes_back_all_that_a_sole_worker_has_prefetched(round_trip_s, mode, autojump_clock):
     async with virtual_node(round_trip_s) as node:
         await node.publish([b"key"] * 1_000)
         async with node.working(slow_after(900), mode=mode):
-            await node.wait_started(901)
-            assert node.received > 910
+            await wait_all_prefetched(node)
             await set_paused(node, True)
             await trio.sleep(10)
             assert len(node.started) == 901
@@ -64,7 +70,7 @@ async def test_a_new_leader_takes_back_the_jobs_of_a_paused_group(mode, autojump
     async with virtual_node() as node:
         await node.publish([b"key"] * 1_000)
         async with node.working(slow_after(900), mode=mode):
-            await node.wait_started(901)
+            await wait_all_prefetched(node)
             await set_paused(node, True)
             node.elect()
             await trio.sleep(10)
