@@ -205,7 +205,8 @@ async def test_an_error_names_the_failure_of_the_leader_for_as_long_as_others_na
             with pytest.raises(NotSent, match=r":1 can't be reached \(other nodes have named it as the leader\)"):
                 await client.publish("t", "x")
         nodes.leader = None
-        with pytest.raises(NotSent, match="knows no leader"):
+        latest_failure = "knows no leader|:1 can't be reached$"  # whichever node was tried last
+        with pytest.raises(NotSent, match=latest_failure):
             await client.publish("t", "x")
 
 
