@@ -89,6 +89,7 @@ class Site:
         servers = ",".join(f"127.0.0.1:{self.cluster.port + number}" for number in range(3))
         until(lambda: run("cluster", "transfer", "--to", node, "--server", servers).code == 0)
         self.cluster.roles()
+        until(self.scrape, all_are_ready)  # status remarks on a follower that still catches up
 
     def replace_setting(self, old, new, nodes=NODES):
         for node in nodes:
