@@ -33,13 +33,33 @@ from lanyinglog.format import decoded_run
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import RangeSet
-from lanyinglog.groups.delivery import backlog, keyed_queue, ready_queue
+from lanyinglog.groups.delivery import backlog, keyed_queue, pending_acks, ready_queue
 from lanyinglog.groups.delivery.pending_acks import FLUSH_SKIPPED_S
 from lanyinglog.groups.delivery.ready_queue import LoadedRun
 from lanyinglog.machine.failures import Failure
 from lanyinglog.wire.groups import AckKind, AckRange
 
 RUNS = sample_size(50)
+
+
+def tighten_limits(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (ready_queue, keyed_queue):
+        monkeypatch.setattr(module, "READY_MAX", 3)
+        monkeypatch.setattr(module, "BYTES_MAX", (1, 1 << 20)[seed % 2])
+    monkeypatch.setattr(keyed_queue, "WAITING_MAX", 6)
+    # As with the real limits, skipped messages get an entry before they and the ranges between them fill WAITING_MAX.
+    monkeypatch.setattr(pending_acks, "PASSED_MAX", 3)
+    monkeypatch.setattr(backlog, "FAILED_MAX", (1, 2, 99)[seed % 3])
+    monkeypatch.setattr(decoded_run, "SHARED_BYTES_MAX", 0)
+
+
+def simulate(mode: Mode, seed: int) -> None:
+    sim = GroupSimulation(mode, seed)
+    try:
+        sim.live(80)
+        sim.end_well()
+    except Exception as error:
+        raise AssertionError(f"GroupSimulation({mode!r}, {seed}): {error}: " + "; ".join(sim.steps)) from error
 
 
 @pytest.mark.parametrize("mode", Mode)
@@ -49,18 +69,20 @@ def test_whatever_happens(mode: Mode, is_tight: bool, monkeypatch: pytest.Monkey
     for _ in range(RUNS):
         seed = random.randrange(1 << 32)
         if is_tight:
-            for module in (ready_queue, keyed_queue):
-                monkeypatch.setattr(module, "READY_MAX", 3)
-                monkeypatch.setattr(module, "BYTES_MAX", (1, 1 << 20)[seed % 2])
-            monkeypatch.setattr(keyed_queue, "WAITING_MAX", 6)
-            monkeypatch.setattr(backlog, "FAILED_MAX", (1, 2, 99)[seed % 3])
-            monkeypatch.setattr(decoded_run, "SHARED_BYTES_MAX", 0)
-        sim = GroupSimulation(mode, seed)
-        try:
-            sim.live(80)
-            sim.end_well()
-        except Exception as error:
-            raise AssertionError(f"GroupSimulation({mode!r}, {seed}): {error}: " + "; ".join(sim.steps)) from error
+            tighten_limits(seed, monkeypatch)
+        simulate(mode, seed)
+
+
+def test_skipped_messages_around_a_dead_letter_do_not_block_a_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    seed = 3627070294
+    tighten_limits(seed, monkeypatch)
+    simulate(Mode.KEY_SHARED, seed)
+
+
+def test_skipped_messages_get_an_entry_before_they_can_stop_a_groups_reading() -> None:
+    """If no message is open, a settled range lies on each side of a skipped one at most."""
+    settled_ranges_max = 2 * pending_acks.AT_ONCE_MAX + 1
+    assert settled_ranges_max < keyed_queue.WAITING_MAX
 
 
 def test_a_message_that_kills_its_workers_is_found_out_and_its_neighbours_are_spared() -> None:
