@@ -1,5 +1,6 @@
 // Tables against a real cluster. It prints "done" if all assertions hold.
 import assert from "node:assert/strict"
+import { setTimeout } from "node:timers/promises"
 
 const { connect } = await import(process.argv[2])
 const client = await connect(process.argv[3])
@@ -63,6 +64,13 @@ for (const [key, expected] of Object.entries({ k: ["k=new"], oth: [] })) {
   assert.deepEqual(await all(watch.current()), expected)
   watch.close()
 }
+
+// Once a node has stored a row that fills a page, it names a next page, also to a get. The row still comes only once.
+while ((await table.page(second)).after === null) await setTimeout(50)
+const fullPage = table.watch(second, exactKey)
+assert.deepEqual([pair((await fullPage.next()).value), fullPage.isCurrent], [`${second}=new`, true])
+fullPage.close()
+
 assert.equal((await client.tables()).find((stat) => stat.table === "js").rows, 4)
 client.close()
 console.log("done")

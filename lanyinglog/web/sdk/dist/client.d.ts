@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 632af291285b69c7 */
+/* lanyinglog, Apache-2.0, sources 52e7f82e26995dff */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 632af291285b69c7 */
+/* lanyinglog, Apache-2.0, sources 52e7f82e26995dff */
 
 "use strict";
 var __defProp = Object.defineProperty;

@@ -107,9 +107,11 @@ export class Watch implements AsyncIterableIterator<Row> {
     const shared = sharedWith(this._eras, eras) ?? 0
     if (shared < before) throw rewound(before, shared)
     if (page.seq === before) this._pages.pop()
-    this._pages.push([page.after, page.seq])
+    // A row that fills its page makes the node name a next one, but no key follows the only key of a get.
+    const nextAfter = this._isExact ? null : page.after
+    this._pages.push([nextAfter, page.seq])
     this._eras = eras
-    this._hasCaughtUp = page.after === null && this._pages.length === 1
+    this._hasCaughtUp = nextAfter === null && this._pages.length === 1
     return page.rows
   }
 
