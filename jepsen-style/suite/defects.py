@@ -435,8 +435,10 @@ DEFECTS: dict[str, Defect] = {
     ),
     "certain-too-soon": Defect(
         "batches in flight are definitely rejected when leadership is lost",
-        PROCESS,
+        ("partition",),
         _simulated("certain_too_soon"),
+        scenario="leader-receives-nothing",
+        workloads=("idempotent", "tail"),
         caught_by=["aborted-read"],
     ),
     "no-deduplication": Defect(

@@ -115,6 +115,13 @@ SCENARIOS: dict[str, Scenario] = {
             (3.5, 0.3, "kill", "leader", {}),
         ),
     ),
+    "leader-receives-nothing": Scenario(
+        "our own: a leader can send but not receive, so it steps down with entries that the next leader commits. It "
+        "must not tell their publishers that they were rejected.",
+        nodes=3,
+        cycle_s=2.0,
+        script=((0.0, 1.4, "partition", "leader", {"kind": "one-way-in", "lost": False}),),
+    ),
     "coordinated-power-loss": Scenario(
         "NATS 2.12 (Jepsen, 2025): all nodes lose power at the same moment, again and again.",
         nodes=3,
