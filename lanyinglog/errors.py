@@ -174,10 +174,9 @@ class ProducerUnknown(BadRequest):
 
 
 class TooManyTopics(BadRequest):
-    """A batch would create a topic, but the log is below feature level 9, and has the 100,000 that it may have."""
+    """The result of an old entry that had one topic too many. A log no longer limits its topics."""
 
     code = "too_many_topics"
-    advice = "upgrade all nodes, which removes the limit"
 
 
 # ----------------------------------------------------------- a condition refused the batch

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from lanyinglog.cli.terminal import output
-from lanyinglog.errors import LanyingError, UnsupportedVersion
+from lanyinglog.errors import LanyingError
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport, archive_reports
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN
@@ -49,10 +49,7 @@ def report_erasure(client: Client, logs: Iterable[str], form: str) -> str | None
 
 
 def _archives(client: Client) -> dict[str, ArchiveReport]:
-    try:
-        return archive_reports(client.log(MAIN).table(ARCHIVES_TABLE).scan(linearizable=True))
-    except UnsupportedVersion:  # a cluster without tables
-        return {}
+    return archive_reports(client.log(MAIN).table(ARCHIVES_TABLE).scan(linearizable=True))
 
 
 def with_archives(at: int, words: str, log: str, archives: Mapping[str, ArchiveReport]) -> tuple[int | None, str]:

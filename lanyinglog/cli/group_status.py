@@ -54,15 +54,11 @@ def print_group(row: dict[str, Any], form: str) -> None:
 
 
 def _print_workers(row: dict[str, Any]) -> None:
-    columns: tuple[str, ...] = _WORKER_COLUMNS
-    if "free_slots" in row:  # a leader of an earlier release does not count them
-        output.note(f"slots: {row['busy_slots']:,} busy, {row['free_slots']:,} free")
-        columns += ("busy_slots", "free_slots")
+    output.note(f"slots: {row['busy_slots']:,} busy, {row['free_slots']:,} free")
     workers = [{**worker, "worker": worker["member"][:8]} for worker in row["workers"]]
-    output.print_table(workers, columns)
+    output.print_table(workers, (*_WORKER_COLUMNS, "busy_slots", "free_slots"))
     for worker in workers:
-        if "recent_jobs" in worker:  # a leader up to 0.8.0 does not count them
-            _print_health(worker)
+        _print_health(worker)
 
 
 def _print_health(worker: dict[str, Any]) -> None:

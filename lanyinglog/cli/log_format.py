@@ -11,9 +11,7 @@ from lanyinglog.pusher.settings import LOG_FORMAT_VARIABLE
 
 
 def exported_log_format() -> str | None:
-    """Returns the log format that the environment sets, or None. An invalid value is only warned of, because an upgrade
-    must not stop a pusher whose environment has one.
-    """
+    """Returns the log format that the environment sets, or None. An invalid value gets a warning."""
     text = os.environ.get(LOG_FORMAT_VARIABLE)
     if not text:
         return None

@@ -17,7 +17,7 @@ def collect_refusals(
     those of the nodes.
     """
     healths = [status.get("health") or {} for status in statuses]
-    # Only what can have an answer is asked, so nodes of earlier releases and clusters without MQTT are left alone.
+    # Only what can have an answer is asked, so a cluster without MQTT is left alone.
     is_asked = {
         "mqtt_refusals": through_edge or any(health.get("mqtt", {}).get("refusals") for health in healths),
         "edge_mqtt_refusals": through_edge or any(health.get("edges") for health in healths),

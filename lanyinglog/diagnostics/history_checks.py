@@ -11,7 +11,7 @@ from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.requests.calls import ask_at
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.node_table import NodeReport
-from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnsupportedVersion
+from lanyinglog.errors import Forbidden, LanyingError
 from lanyinglog.format.comparison import DIVERGED_ADVICE, AskChecksum, RangeChecksum, first_difference
 from lanyinglog.net.address import Address
 
@@ -26,7 +26,7 @@ async def check_histories(servers: Servers, reports: Sequence[NodeReport]) -> li
             if report.address is None:
                 raise ConnectionLost(f"the address of {report.node} is not known")
             ask = partial(_ask_checksum, servers, report.address)
-            with suppress(BadRequest, UnsupportedVersion, Forbidden):  # up to 0.6.0, or without the right to watch
+            with suppress(Forbidden):  # without the right to watch
                 await ask(0, 0)
                 copies[report.node] = ask
         if len(copies) > 1:

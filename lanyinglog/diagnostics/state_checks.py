@@ -15,7 +15,7 @@ from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.requests.calls import ask_at
 from lanyinglog.diagnostics.checks import Finding
 from lanyinglog.diagnostics.node_table import NodeReport
-from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnsupportedVersion
+from lanyinglog.errors import Forbidden, LanyingError
 from lanyinglog.format.comparison import DIVERGED_ADVICE, StateChecksum
 
 ATTEMPTS_MAX = 8
@@ -70,8 +70,6 @@ class StateComparison:
                 states[node] = await self._nodes[node](index)
             except Forbidden:  # without the right to watch
                 del self._nodes[node]
-            except (BadRequest, UnsupportedVersion):
-                self._leave_out(node, "it runs 0.7.0 or an earlier release", f"upgrade it, and {_AGAIN}")
             except (ConnectionLost, LanyingError) as error:
                 self._leave_out(node, str(error), _AGAIN)
             else:

@@ -92,7 +92,7 @@ class GroupSettings:
         return {name: value for name, value in given.items() if value != getattr(self, name)}
 
     def as_dict(self) -> dict[str, Any]:
-        """The settings as JSON. The default backoff is left out, so that earlier versions can read the stored row."""
+        """The settings as JSON. The default backoff is left out, because all nodes must store the same row."""
         values = {option.name: getattr(self, option.name) for option in fields(self) if option.name != "backoff_ms"}
         values["filters"] = list(self.filters)
         if self.backoff_ms:
@@ -192,17 +192,14 @@ def check_group(name: str) -> str:
     return name
 
 
-def new_worker_id(option: str = "") -> str:
-    """The id with which a worker joins a group. Its end tells it from the workers of earlier releases, also behind an
-    edge of such a release. Nodes of every release list ids, so the version and an ``option`` reach `doctor` that way.
-    """
-    return f"{secrets.token_hex(16)}/{__version__}/{option}{_WORKER_ID_END}"
+def new_worker_id() -> str:
+    """The id with which a worker joins a group. `doctor` reads the version from it, and the leader the end."""
+    return f"{secrets.token_hex(16)}/{__version__}/{_WORKER_ID_END}"
 
 
-def label_of_worker(id: str) -> tuple[str, str]:
-    """The version and the option in an id from `new_worker_id`. Both are empty for workers up to 0.5.0."""
-    version, _, option = id.removesuffix(_WORKER_ID_END).partition("/")[2].partition("/")
-    return version, option
+def version_of_worker(id: str) -> str:
+    """The version in an id from `new_worker_id`, or "" if it has none."""
+    return id.partition("/")[2].partition("/")[0]
 
 
 def new_mqtt_worker_id(incarnation: int) -> str:

@@ -167,7 +167,7 @@ class StoredSession(NamedTuple):
 
     def to_encode(self) -> tuple[Any, ...]:
         """The session's fields as a tuple to encode. The last, ``acknowledged``, is left out if it is empty, because
-        earlier releases don't know it.
+        all nodes must store the same row.
         """
         return self if self.acknowledged else self[:-1]
 
@@ -206,7 +206,7 @@ class OpenSession(NamedTuple):
     will: SessionWill | None = None
     is_user: bool = False
     keeps_acknowledged: bool = False
-    """Without it the session forgets `StoredSession.acknowledged`, which an edge of an earlier release can't decode."""
+    """Without it, as in old entries, the session forgets `StoredSession.acknowledged`."""
 
 
 class NewSubscription(NamedTuple):

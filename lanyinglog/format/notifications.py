@@ -218,10 +218,10 @@ class Notification:
         return found
 
     def to_message_json(self) -> dict[str, Any]:
-        """The fields for the notification's message: those of `to_json`, in a form that a pusher of 0.2.0 refuses if it
-        would ignore one.
+        """The fields for the notification's message: those of `to_json`, with a wrapped title if any is not in
+        `FIRST_FIELDS`.
 
-        Nodes keep such a notification from that pusher (`push.older_pushers`), but not if they are as old as it is.
+        These bytes must not change: `publish_once` hashes them, so a retry across an upgrade would notify twice.
         """
         found = self.to_json()
         if self.title and not found.keys() <= FIRST_FIELDS:
@@ -256,7 +256,7 @@ class Notification:
 FIELDS = tuple(field.name for field in fields(Notification))
 _values_of = attrgetter(*FIELDS)
 FIRST_FIELDS = frozenset({"title", "body", "url", "data", "category", "collapse", "ttl", "wake_after"})
-"""Those that a pusher of 0.2.0 knows."""
+"""The fields beside which a title is stored as plain text."""
 
 
 def notification(

@@ -13,9 +13,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class LogIdentity:
-    """What a node tells its peers about its log in a handshake. The defaults stand for a node that says nothing, as
-    those up to 0.6.0 do.
-    """
+    """What a node tells its peers about its log in a handshake."""
 
     eras: tuple[int, ...] = ()
     """The ids of the eras that the node has applied, the oldest first. An empty node has none."""
@@ -37,7 +35,7 @@ class LogIdentity:
     def is_confirmed(self, others: frozenset[str], connected: Mapping[str, LogIdentity]) -> bool:
         """Whether the ``others`` in this node's settings all list the same voters, and no further node has the log."""
         agreeing = {name for name, identity in connected.items() if identity.first_voters == self.first_voters}
-        may_have_log = {name for name, identity in connected.items() if identity.eras or identity.first_voters is None}
+        may_have_log = {name for name, identity in connected.items() if identity.eras}
         return may_have_log <= others <= agreeing
 
 

@@ -167,7 +167,7 @@ class DivergenceCheck:
                 if first == 0:  # a comparison begins, and its own finding about the peer comes later
                     self._note_diverged(peer, reply.diverged)
                 return RangeChecksum(reply.first_index, reply.commit, reply.checksum, reply.seq)
-        raise Busy(f"{peer} does not answer")  # a node up to 0.6.0 gets no request
+        raise Busy(f"{peer} does not answer")
 
 
 def _marked_difference(directory: Path) -> Difference | None:

@@ -1,6 +1,6 @@
 """Fences a survivor's log during a takeover, and serves its last entries to the node that takes over.
 
-The command opens a peer link in the name of its stopped node. Releases up to 0.5.0 close the link at this frame::
+The command opens a peer link in the name of its stopped node. The link then has these frames::
 
     command  -> fence {fence, after}
     survivor -> fence {fenced_by, first, last, last_term, previous_term}, the next entries after ``after``

@@ -50,9 +50,8 @@ class SurvivingCopy(NamedTuple):
     """What another node reports of its copy of one log. ``leader`` is that node itself, or a leader from which it has
     just heard.
 
-    ``last_term`` is None if the node can't vouch for its copy: it is catching up on a new disk, or is of a release
-    that does not say. ``first_entry`` is None also if it can't be fenced: its release is too old, or its peer port
-    does not answer.
+    ``last_term`` is None if the node can't vouch for its copy: it is catching up on a new disk. ``first_entry`` is
+    None also if it can't be fenced, because its peer port does not answer.
     """
 
     node: str

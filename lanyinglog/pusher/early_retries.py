@@ -1,7 +1,7 @@
 """Ends the backoff of a provider's send jobs when its settings have changed, and their wait for a quota.
 
 Only the clock may fire timers. So this is a tick with fields, for which the clock reads one page of timers, fires the
-provider's, and publishes the tick for the next page. The clock of an earlier release takes it for a plain tick.
+provider's, and publishes the tick for the next page.
 """
 
 from __future__ import annotations

@@ -282,7 +282,6 @@ class Reminder(PeerMessage):
     """
 
     kind = 156
-    since = 16
     index: int
     index_term: int
 
@@ -292,7 +291,6 @@ class LogsBegun(PeerMessage):
     """To the leader of ``main``, until it has recorded that: the logs with these ``ids`` have committed an entry."""
 
     kind = 157
-    since = 16
     ids: Names
 
 
@@ -301,7 +299,6 @@ class ChecksumRequest(PeerMessage):
     """Asks a voter for the checksum of the entries ``first`` to ``last`` (`node.divergence`)."""
 
     kind = 160
-    since = 16
     first: int
     last: int
 
@@ -311,7 +308,6 @@ class ChecksumReply(PeerMessage):
     """The range of a `ChecksumRequest`, and the fields of its `format.comparison.RangeChecksum`."""
 
     kind = 161
-    since = 16
     first: int
     last: int
     first_index: int
@@ -400,12 +396,8 @@ def from_parts(kind: int, header: Mapping[str, Any], body: bytes) -> PeerMessage
     return message
 
 
-_NEW_FIELDS = {"watched": True, "diverged": False}
-"""Defaults for fields that older versions do not send."""
-
-
 def _field(cls: type[Any], header: Mapping[str, Any], name: str, wanted: type) -> Any:
-    value = header.get(name, _NEW_FIELDS.get(name))
+    value = header.get(name)
     if wanted is tuple and type(value) is list:
         value = tuple(value)
         out_of_bounds = len(value) > NAMES_MAX or not all(type(item) is str for item in value)

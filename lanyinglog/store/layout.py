@@ -39,7 +39,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 
 import google_crc32c
@@ -49,19 +48,13 @@ from lanyinglog.format import codec
 from lanyinglog.store.state import LogState
 from lanyinglog.store.types import ENTRY_BYTES_MAX, Entry, EntryRecord, HardState, SnapshotHead, entry_crc
 
-FORMAT_VERSION = 3
+FORMAT_VERSION = 6
+"""The format of a data file that is complete by itself."""
 FORMAT_WITH_WAL = 5
-FORMAT_OF_NEWER_STATE = 6
-"""The same bytes as `FORMAT_VERSION`, with a feature level above `_LEVEL_OF_FORMAT_3`. The first release has no feature
-levels, and would fail on their rows without a clear error, but it does reject an unknown format.
-"""
-_LEVEL_OF_FORMAT_3 = 8
-"""Up to this level, a node can be downgraded to a release that does not know format 6."""
-LEVEL_ROW = b"v"
-"""The state machine's row with the feature level and its release (`machine.feature_level`)."""
 _FORMATS_WITH_WAL = (4, FORMAT_WITH_WAL)
 """In format 4, the WAL has no votes."""
-_FORMATS = (FORMAT_VERSION, *_FORMATS_WITH_WAL, FORMAT_OF_NEWER_STATE)
+_FORMATS = (3, *_FORMATS_WITH_WAL, FORMAT_VERSION)
+"""Format 3 has the same bytes as 6, and a feature level up to 8."""
 
 LMDB_VERSION = 0
 """The file format of LMDB 0.9. Unless it is named, py-lmdb chooses one by ``LMDB_DEFAULT_LIB_VERSION``."""
@@ -244,15 +237,6 @@ def encode_format(version: int = FORMAT_VERSION) -> bytes:
     return seal(FORMAT_KEY, _U32.pack(version))
 
 
-def format_without_wal(level_row: bytes | None) -> int:
-    """The format of a data file that is complete by itself. ``level_row`` is its sealed `LEVEL_ROW`, if it has one."""
-    with suppress(Damaged, ProtocolError):  # opening the log reports that
-        match level_row and codec.unpack(unseal(LEVEL_ROW, level_row)):
-            case [int(level), _] if level > _LEVEL_OF_FORMAT_3:
-                return FORMAT_OF_NEWER_STATE
-    return FORMAT_VERSION
-
-
 def decode_format(value: bytes) -> int:
     """The format version of the directory; `Damaged`."""
     body = unseal(FORMAT_KEY, value)
@@ -334,7 +318,7 @@ def read_meta(
         raise StoreError(f"{directory} is damaged: its format version {error}") from error
     if version not in _FORMATS:
         raise UnknownFormat(
-            f"{directory} has storage format {version}; this program reads and writes {FORMAT_VERSION} to"
+            f"{directory} has storage format {version}; this program reads {min(_FORMATS)} to"
             f" {max(_FORMATS)}: install the release that wrote it"
         )
     try:

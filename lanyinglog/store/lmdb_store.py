@@ -358,10 +358,7 @@ class LmdbStore(StoredLog):
                 # The state changes each time, so a sync happens each time: LMDB skips it if no page has changed.
                 meta = self._databases[layout.META]
                 txn.put(layout.STATE_KEY, layout.encode_state(after), db=meta)
-                version = self._format
-                if version == layout.FORMAT_VERSION:
-                    version = layout.format_without_wal(txn.get(layout.LEVEL_ROW, db=self._databases[layout.ROWS]))
-                txn.put(layout.FORMAT_KEY, layout.encode_format(version), db=meta)
+                txn.put(layout.FORMAT_KEY, layout.encode_format(self._format), db=meta)
             self._flush_meta_page()
             self.check_file()
             self._stored = after

@@ -15,10 +15,9 @@ _CLIENT = {
     **dict.fromkeys(
         ("publish", "subscribe", "groups", "table_read", "table_write", "features"), Value(list, items=_TEXT)
     ),
-    **dict.fromkeys(("watch", "admin", "everywhere", "anonymous"), Value(bool)),
+    **dict.fromkeys(("watch", "admin", "everywhere", "anonymous", "may_hold"), Value(bool)),
     **dict.fromkeys(("user", "address", "program"), _TEXT),
-    "owner": Value(str, high=OWNER_BYTES_MAX, or_null=True),
-    "may_hold": Value(bool, or_null=True),
+    "owner": Value(str, high=OWNER_BYTES_MAX),
 }
 
 

@@ -26,7 +26,7 @@ class MqttAttach(WireMessage):
     its ``incarnation``, of which it has had the results up to ``answered`` and ``events`` events. With ``begin`` the
     incarnation is new. That is never asked twice for the same one.
 
-    With ``partial`` it takes results that have only the subscriptions which changed. Earlier releases need all.
+    Results have only the subscriptions which changed. A node of 0.10.0 needs ``partial`` for that.
     """
 
     KIND, NAME, FEATURE = 40, "mqtt_attach", "feed"

@@ -10,7 +10,7 @@ from typing import ClassVar
 from lanyinglog.fixed import fixed
 from lanyinglog.format import codec
 from lanyinglog.wire.base import Body, WireMessage
-from lanyinglog.wire.fields import COUNT, TEXT, TEXT_BYTES_MAX, Value
+from lanyinglog.wire.fields import COUNT, TEXT, Value
 from lanyinglog.wire.tables import Checksummed
 
 GRACE_S = 10.0
@@ -100,12 +100,8 @@ class PresenceReport(Checksummed):
 
 @fixed(frozen=True, slots=True)
 class PresenceRelayed(Checksummed):
-    """Tells a process of the users and watches that the relay has for it. ``problem`` says why all lists may lack
-    users.
-    """
+    """Tells a process of the users and watches that the relay has for it."""
 
     KIND, NAME, FEATURE, HAS_BODY = 97, "presence_relayed", "presence", True
     BODY = Body("rows", codec.pack, _read_rows)
-    FIELDS: ClassVar = {"problem": Value(str, high=TEXT_BYTES_MAX, or_null=True)}
     rows: Sequence[PresenceRow]
-    problem: str | None = None

@@ -11,7 +11,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +20,6 @@ import pytest
 from store.logs import MAP_BYTES, LmdbBackend, Model, applied, check_same, entries, entry, records
 
 from lanyinglog.errors import CorruptEntry, StorageFull, StoreError
-from lanyinglog.machine.feature_level import FeatureLevel, encode_level
-from lanyinglog.machine.parts import PARTS
 from lanyinglog.store import layout
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.types import Checkpoint, HardState, RepairedEntry, Writes
@@ -142,26 +140,19 @@ def test_a_transaction_past_the_store_is_noticed(directory: Path) -> None:
     assert not verify(directory).ok
 
 
-@pytest.mark.parametrize(("level", "version"), [(None, 3), (8, 3), (9, 6)])
-def test_a_stopped_log_names_a_format_that_keeps_out_releases_which_can_not_apply_it(
-    directory: Path, level: int | None, version: int
-) -> None:
-    rows = {} if level is None else {layout.LEVEL_ROW: encode_level(level, "0.1.0")}
-    writes = applied([1] * 10)
-    assert writes.checkpoint is not None
-    written(directory, replace(writes, checkpoint=replace(writes.checkpoint, rows=rows)))
+def test_a_stopped_log_has_format_6_and_one_of_format_3_opens(directory: Path) -> None:
+    written(directory, applied([1] * 10))
     with tampering(directory) as at:
-        assert layout.decode_format(at[b"txn"].get(layout.FORMAT_KEY, db=at[layout.META])) == version
-    open_store(directory).close()  # it needs no wal
-    assert (layout.LEVEL_ROW, FeatureLevel) in [part[:2] for part in PARTS]
+        assert layout.decode_format(at[b"txn"].get(layout.FORMAT_KEY, db=at[layout.META])) == 6
+        at[b"txn"].put(layout.FORMAT_KEY, layout.encode_format(3), db=at[layout.META])
+    open_store(directory).close()
 
 
 def test_another_format_version_is_refused_by_name(directory: Path) -> None:
     written(directory)
     with tampering(directory) as at:
         at[b"txn"].put(layout.FORMAT_KEY, layout.encode_format(9), db=at[layout.META])
-    here = layout.FORMAT_VERSION
-    with pytest.raises(StoreError, match=f"storage format 9; this program reads and writes {here}"):
+    with pytest.raises(StoreError, match="storage format 9; this program reads 3 to 6"):
         open_store(directory)
 
 

@@ -20,7 +20,7 @@ from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
 from lanyinglog.cli.options import Command, Decorator, command_here, parsed_by, stacked, warn_if_typed
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import parse_age, parse_size
-from lanyinglog.errors import BadRequest, BadToken, ConfigError, UnsupportedVersion
+from lanyinglog.errors import BadRequest, BadToken, ConfigError
 from lanyinglog.format.key_fields import QUOTAS, ROOM_KINDS, TABLE_RIGHTS
 from lanyinglog.format.rooms import ROOM, ROOMS_TABLE, check_role, check_user, unknown_placeholder
 from lanyinglog.format.tables import check_right
@@ -141,13 +141,13 @@ def list_keys(client: Client, form: str) -> None:
 def _print_rights(
     rows: list[dict[str, Any]], columns: Sequence[str], *, form: str, droppable: Sequence[str] = ()
 ) -> None:
-    """Prints keys or a client's rights. Tables and push get a column only if used; older nodes report neither."""
+    """Prints keys or a client's rights. Tables and push get a column only if used."""
     if output.is_table(form):
         for row in rows:
             if row.get("rooms") is False and any(
                 "{room" in right for name in ROOM_KINDS for right in row.get(name) or ()
             ):
-                output.note(f"in {row['key']}, {{room}} is plain text: upgrade all nodes, and set its filters again")
+                output.note(f"in {row['key']}, {{room}} is plain text: set its filters again")
         rows = [row | {name: _as_cell(row.get(name, ())) for name in _FILTERS} for row in rows]
         for row in rows:
             row["presence"] = None if row.get("presence") is None else " ".join(row["presence"]) or _NONE
@@ -252,7 +252,7 @@ def _warn_if_for_users(row: dict[str, Any], form: str) -> None:
 
 
 def _warn_of_strangers(row: dict[str, Any], form: str) -> None:
-    """Warns of what all users of the key may read, unless it says who sees whom. Older nodes have no ``presence``."""
+    """Warns of what all users of the key may read, unless it says who sees whom."""
     if row.get("presence", ()) is not None or is_rule(row["key"]) or row["admin"] or row["backend"]:
         return
     readable = [*row["subscribe"], *(TABLE_PREFIX + right for right in row["table_read"] if ":" not in right)]
@@ -437,10 +437,7 @@ def revoke(name: str, user: str | None, yes: bool, client: Client, form: str) ->
 
 
 def _logins_of(client: Client, key: str) -> int:
-    try:
-        return len(client.ask("logins", key=key)["rows"])
-    except (BadRequest, UnsupportedVersion):  # a leader of an older version, which has none
-        return 0
+    return len(client.ask("logins", key=key)["rows"])
 
 
 @click.command(cls=Command)

@@ -156,10 +156,9 @@ def _print(info: dict[str, Any], form: str) -> None:
     output.note(
         f"seq {info['first_seq']} to {info['last_seq']}; the leader's data file is {shown_size(info['file_bytes'])}"
     )
-    if "index_bytes" in info:
-        index = f"topics: {_count(info, 'topics')}; the leader's topic index is {shown_size(info['index_bytes'])}"
-        left = info["unindexed_entries"]
-        output.note(index + (f", and lacks {left:,} entries so far" if left >= UNINDEXED_ENTRIES_MAX else ""))
+    index = f"topics: {_count(info, 'topics')}; the leader's topic index is {shown_size(info['index_bytes'])}"
+    left = info["unindexed_entries"]
+    output.note(index + (f", and lacks {left:,} entries so far" if left >= UNINDEXED_ENTRIES_MAX else ""))
     if info.get("tables"):
         output.note(f"tables: {info['tables']:,}; rows: {info['table_rows']:,}")
     if info.get("held_bytes"):

@@ -64,9 +64,8 @@ def create(
     Clients find it by topic. Order, batches, transactions and groups hold within a log. The topics must have no
     messages yet, unless --purge deletes those. Neither the topics nor the number of parts can change later.
     """
-    arguments = {key: rest[key] for key in ("parts", "replicas", "port_offset")} | limits_in(rest)
+    arguments = {key: rest[key] for key in ("parts", "replicas", "port_offset", "purge")} | limits_in(rest)
     arguments |= {"nodes": nodes and [parse_node_id("--nodes", node.strip()) for node in nodes.split(",")]}
-    arguments |= {"purge": True} if rest["purge"] else {}  # earlier releases refuse the argument
     for pattern in filter(_MQTT_WILDCARD.search, filters):
         output.warn(f"{pattern} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", form=form)
     with connect(servers, timeout_s=timeout_s, form=form) as client:

@@ -129,8 +129,7 @@ def remove(
 
 
 def _log_rows(client: Client) -> list[Mapping[str, Any]]:
-    """The rows of the operation ``logs``, which a cluster of an older version lacks."""
-    return list(client.ask("logs")["logs"]) if client.logs() else []
+    return list(client.ask("logs")["logs"])
 
 
 def _leave_logs(client: Client, node: str) -> None:

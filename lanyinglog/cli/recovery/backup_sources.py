@@ -26,7 +26,7 @@ from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.quorum import NOT_RUNNING, has_quorum
 from lanyinglog.diagnostics.reports import NodeRow
-from lanyinglog.errors import BadRequest, ConfigError, LanyingError, Unavailable, UnsupportedVersion
+from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnsupportedVersion
 from lanyinglog.format.routes import MAIN, LogRoute, Routes
 from lanyinglog.net.address import Address
 from lanyinglog.store import backup as store_backup
@@ -288,10 +288,11 @@ def _copy_running(
     committed = _wait_stored(log_directory, ask_rows)
     try:
         manifest = _copy(log_directory, job, committed=committed)
-    except SourceChanged as changed:
+    except SourceChanged:
         if not committed:  # no node has answered, so none could stream
             raise
-        return _stream_instead(find_servers(), log_directory, job, changed)
+        identity, _ = store_backup.peek(log_directory)
+        return Streamed(find_servers(), identity.node).take(job)
     if manifest.left_out and (committed == 0 or not _has_leader(ask_rows)):
         _note_left_out(manifest)
     return manifest
@@ -302,16 +303,6 @@ def _copy(log_directory: Path, job: BackupJob, *, committed: int) -> Manifest:
     return store_backup.take(
         log_directory, job.target, committed=committed, made=job.made, content=job.content, trim=finish_trim
     )
-
-
-def _stream_instead(servers: Sequence[Address], log_directory: Path, job: BackupJob, changed: SourceChanged) -> Taken:
-    identity, _ = store_backup.peek(log_directory)
-    try:
-        return Streamed(servers, identity.node).take(job)
-    except (UnsupportedVersion, BadRequest) as error:
-        refused = SourceChanged(f"{changed.message}; streaming was refused too: {error.message}")
-        refused.advice = "give this command write access to the data directory"
-        raise refused from error
 
 
 def _note_left_out(manifest: Manifest) -> None:

@@ -31,7 +31,6 @@ SEEN = Parameter(
     {"type": "string", "pattern": f"^{LOG_PATTERN}:[1-9][0-9]{{0,17}}(,{LOG_PATTERN}:[1-9][0-9]{{0,17}})*$"},
     "header",
 )
-"""It is a header because nodes of 0.7.0 refuse a query parameter that they do not know."""
 
 
 @asynccontextmanager

@@ -40,7 +40,7 @@ def prefetched_per_lane(member: Member, lanes: int) -> int:
     prefetched = member.room - member.free_slots
     if prefetched <= 0:
         return 0
-    window = member.window or prefetched  # a worker of 0.8.0 reports neither its window nor its slots
+    window = member.window or prefetched  # a worker need not report its window or its slots
     slots = member.slots or SPREAD_LANES
     return 1 + 2 * math.ceil(window / min(max(lanes, 1), slots))
 

@@ -13,7 +13,7 @@ from typing import NoReturn
 
 import trio
 
-from lanyinglog.errors import LanyingError, NoLeader, ProtocolError, UnsupportedVersion
+from lanyinglog.errors import LanyingError, NoLeader, ProtocolError
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address
 from lanyinglog.net.dialler import dial
@@ -23,7 +23,7 @@ from lanyinglog.net.tls.context import CLOSED_SILENTLY, LEFT, NO_TLS, Tls
 from lanyinglog.net.tls.stream import encrypted
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
-from lanyinglog.wire.feed import PEER_FRAME_BYTES_MAX, Follow
+from lanyinglog.wire.feed import PEER_FRAME_BYTES_MAX
 from lanyinglog.wire.frames import REQUEST_MAX
 from lanyinglog.wire.replies import Error, Welcome
 from lanyinglog.wire.requests import DEFAULT_LOG, Hello
@@ -101,17 +101,13 @@ class NodeLink:
                 await trio.aclose_forcefully(stream)
 
     async def greet(self, credentials: PeerCredentials, log: str) -> None:
-        """Sends the hello on an open connection, and waits for the node's welcome. Raises `UnsupportedVersion` if that
-        node has no feeds.
-        """
+        """Sends the hello on an open connection, and waits for the node's welcome."""
         self.patience = credentials.patience
         await self.send(Hello(client=credentials.name, log=log, proof=credentials.proof), 0)
         while not (received := await self.receive()):
             pass
         if not isinstance(welcome := received[0].message, Welcome):
             raise ProtocolError(f"{self.address} sent no welcome")
-        if Follow.FEATURE not in welcome.features:
-            raise UnsupportedVersion(f"the node at {self.address} is of a version without feeds: upgrade it")
         self.welcome = welcome
 
     def new_request(self) -> int:

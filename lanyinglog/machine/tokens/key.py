@@ -85,7 +85,7 @@ class Key(NamedTuple):
         return room_rights
 
     def as_dict(self, level: int | None = None) -> dict[str, Any]:
-        """The key's fields by name, as `of` takes them. Fields that older nodes do not know are omitted unless they are
+        """The key's fields by name, as `of` takes them. Those that need a feature level are omitted unless they are
         set.
 
         With ``level`` it is for an edge that knows no later feature level, and would fail on the fields of one.

@@ -99,7 +99,7 @@ def _checked_token(level: str, reason: ReasonCode) -> str:
 
 def _topic_token(level: str) -> str:
     """The log's token for one level of an MQTT topic, which may also be spelt with the escapes of `name_for`. Filters
-    get no such second spelling, because sessions store them, and nodes up to 0.7.0 could not resume one.
+    get no such second spelling.
     """
     if "~" in level:
         original = _level(_token(level))

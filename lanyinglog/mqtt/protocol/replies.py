@@ -61,9 +61,6 @@ _IN_DISCONNECT = {
     ReasonCode.BAD_USER_NAME_OR_PASSWORD: ReasonCode.NOT_AUTHORIZED,
     ReasonCode.SERVER_UNAVAILABLE: ReasonCode.USE_ANOTHER_SERVER,
 }
-_IN_ACK = dict.fromkeys(
-    (ReasonCode.RETAIN_NOT_SUPPORTED, ReasonCode.QOS_NOT_SUPPORTED), ReasonCode.IMPLEMENTATION_SPECIFIC_ERROR
-)
 """Substitutes for the codes that these packets may not have (2.4)."""
 _USUAL_ENDS = (
     ReasonCode.SERVER_SHUTTING_DOWN,
@@ -107,8 +104,7 @@ class Replier:
 
     def refusal(self, kind: PacketType, packet_id: int, refusal: PacketError) -> bytes:
         """The PUBACK or PUBREC that refuses a message."""
-        reason = _IN_ACK.get(refusal.reason, refusal.reason)
-        return self._encode(AckPacket(kind, packet_id, reason, self.explain(refusal, unasked=False)))
+        return self._encode(AckPacket(kind, packet_id, refusal.reason, self.explain(refusal, unasked=False)))
 
     def _encode(self, packet: AckPacket | SubackPacket | ConnackPacket | DisconnectPacket) -> bytes:
         """Encodes ``packet``. If the client takes no packet of that size, it drops the explanations, or else returns

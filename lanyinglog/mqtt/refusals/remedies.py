@@ -21,7 +21,6 @@ COMMAND_BYTES_MAX = 8 << 10
 _FAULTY = "check that it is an MQTT client, and that it uses TLS only at the TLS port; otherwise update it"
 _CREDENTIAL = "give the client a valid user name and password, or a token as its password"
 _UNAVAILABLE = "give the client the addresses of all nodes, and check that the logs have leaders"
-_UPGRADING = "finish the upgrade of all nodes"
 _BY_REASON = {
     "malformed_packet": _FAULTY,
     "protocol_error": _FAULTY,
@@ -40,9 +39,6 @@ _BY_REASON = {
     "receive_maximum_exceeded": "lower the client's number of messages in flight",
     "packet_too_large": "have the client send smaller packets",
     "quota_exceeded": f"keep the client within this limit; {command('key usage')} shows who uses the shared ones",
-    "qos_not_supported": "finish the upgrade of all nodes, or have the client publish at QoS 1",
-    "retain_not_supported": _UPGRADING,
-    "shared_subscriptions_not_supported": _UPGRADING,
 }
 _OTHERWISE = "change the client so that it does not ask for this"
 _STUCK_BRIDGE = (

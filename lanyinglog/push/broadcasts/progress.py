@@ -110,7 +110,7 @@ class BroadcastProgress:
     - ``is_drained``: whether the queues were empty after the last wave
     - ``receipts``: their number, by status
     - ``skipped_by``: the number of those that say skipped, by the code of their reason
-    - ``queued``: what the senders were given. A pusher of 0.5.0 drops this and ``skipped_by``
+    - ``queued``: what the senders were given
     """
 
     variants: list[VariantCounts]

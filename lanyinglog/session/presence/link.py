@@ -9,7 +9,7 @@ from contextlib import aclosing
 
 import trio
 
-from lanyinglog.errors import LanyingError, NoLeader, UnsupportedVersion
+from lanyinglog.errors import LanyingError, NoLeader
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials, Silence, keep_connected
 from lanyinglog.net.address import parse_address
@@ -20,8 +20,6 @@ from lanyinglog.wire.presence import PresenceRelayed, PresenceReport, PresenceSt
 from lanyinglog.wire.replies import Error
 
 RETRY_S = 0.25
-UNSUPPORTED_RETRY_S = 2.0
-"""A leader of an earlier release stays one for a while."""
 UNLINKED_S_MAX = 5.0
 """After this long without a link, watchers are sent to another process: an election, and a try at the old leader."""
 TICK_S_MAX = 0.5
@@ -43,24 +41,20 @@ class PresenceLink:
     async def _attempt(self) -> None:
         if (leader := self._main.leader_client) is None:
             raise NoLeader("no leader is known")
-        async with aclosing(await NodeLink.open(parse_address("leader_client", leader), self._credentials)) as link:
-            if PresenceReport.FEATURE not in link.welcome.features:
-                raise UnsupportedVersion("the leader is of a version without live presence: upgrade all nodes")
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._receive, link)
-                nursery.start_soon(self._report, link)
-                await self._keep_time(link, leader)
+        link = await NodeLink.open(parse_address("leader_client", leader), self._credentials)
+        async with aclosing(link), trio.open_nursery() as nursery:
+            nursery.start_soon(self._receive, link)
+            nursery.start_soon(self._report, link)
+            await self._keep_time(link, leader)
 
     async def _recover(self, error: LanyingError) -> None:
         self._users.unwatch_all()
         self._lists.start_over()
         if self._unlinked_at is None:
             self._unlinked_at = trio.current_time()
-        if isinstance(error, UnsupportedVersion):
-            self._lists.end_all(error)
-        elif trio.current_time() - self._unlinked_at >= UNLINKED_S_MAX * self._credentials.patience:
+        if trio.current_time() - self._unlinked_at >= UNLINKED_S_MAX * self._credentials.patience:
             self._lists.end_all(NoLeader(f"this process can't learn who is present: {error.message}"))
-        await trio.sleep(UNSUPPORTED_RETRY_S if isinstance(error, UnsupportedVersion) else RETRY_S)
+        await trio.sleep(RETRY_S)
 
     async def _receive(self, link: NodeLink) -> None:
         while True:
@@ -73,8 +67,6 @@ class PresenceLink:
 
     def _apply(self, relayed: PresenceRelayed) -> None:
         self._unlinked_at = None
-        if relayed.problem is not None:
-            self._lists.end_all(UnsupportedVersion(relayed.problem))
         self._lists.receive(relayed.rows)
         for step, topic, _ in relayed.rows:
             if step == PresenceStep.WATCH:

@@ -47,12 +47,12 @@ class _WatchedTopic:
 
 
 class PresenceRelay:
-    """Passes the users of watched topics from each linked process on to those that watch them. ``problem`` returns why
-    some users can't be known, if so. The caller runs `run`.
+    """Passes the users of watched topics from each linked process on to those that watch them.
+
+    The caller runs `run`.
     """
 
-    def __init__(self, problem: Callable[[], str | None]) -> None:
-        self._problem = problem
+    def __init__(self) -> None:
         self._processes: dict[LinkedProcess, None] = {}
         self._topics: dict[str, _WatchedTopic] = {}
         self._first_link = trio.lowlevel.ParkingLot()
@@ -131,7 +131,7 @@ class PresenceRelay:
     async def _send(self, process: LinkedProcess) -> None:
         for _ in range(FRAMES_AT_ONCE):
             if process in self._processes and process.send_queue.has_capacity:
-                relayed = PresenceRelayed(take_rows(process.rows), self._problem())
+                relayed = PresenceRelayed(take_rows(process.rows))
                 process.send_queue.put_reply(to_frame(relayed, process.request))
                 process.ticks_unsent = 0
             if not process.rows:
