@@ -124,6 +124,8 @@ class Plan:
     """How often the whole cluster is restored from a backup (`nemesis.backup_restore`)."""
     upgrades: bool = False
     """Whether nodes start on the previous version, and are upgraded at a later restart."""
+    old_log: bool = False
+    """Whether the nodes begin with a stored log whose feature level is below the floor (`cluster.old_log`)."""
     groups: int = 0
     """The number of consumer groups (`workloads.group_workers`)."""
     group_changes: bool = False
@@ -187,6 +189,7 @@ class Plan:
         limits = {"messages": self.keep_messages, "s": self.keep_age_s}
         keeps = " and ".join(f"{limit} {name}" for name, limit in limits.items() if limit is not None)
         where += f", keeping {keeps}" if keeps else ""
+        where += ", from an old log" if self.old_log else ""
         where += f", restored {self.restores} times" if self.restores else ""
         where += f", {self.groups} groups" if self.groups else ""
         where += " and one that changes" if self.group_changes else ""
@@ -430,6 +433,7 @@ def _choose_kind(plan: Plan, rng: random.Random) -> None:
             plan.rates.pop(name, None)
         plan.spare_nodes = 0
     plan.upgrades = seed % 4 == 2 and not plan.on_trio
+    plan.old_log = seed % 10 == 6 and not plan.lmdb
     plan.mixed_producers = seed % 11 == 5
     plan.rests_often = seed % 5 == 4
     if seed % 7 == 3 and not plan.lmdb and not plan.groups:
@@ -443,7 +447,7 @@ def _choose_kind(plan: Plan, rng: random.Random) -> None:
     plan.tables = seed % 5 < 2
     plan.index_faults = seed % 3 == 1
     plan.purges = plan.index_faults and not plan.groups
-    if plan.purges and plan.upgrades:  # so that the level rises while the topic table has purges
+    if plan.purges and plan.upgrades:  # so that in some runs all nodes are upgraded, and the level rises
         plan.rates.setdefault("restart_cleanly", 0.8 / election_s)
     if seed % 9 == 8 and not (plan.on_trio or plan.restores):
         plan.tokens, plan.drift = True, 0.0

@@ -34,6 +34,7 @@ from simulator.cluster import byte_streams, edge, log_supervisors
 from simulator.cluster.cluster import Cluster
 from simulator.cluster.index_limits import index_limits
 from simulator.cluster.node import NEWEST_LEVEL
+from simulator.cluster.old_log import store_old_log
 from simulator.cluster.trio_run import run_on_trio
 from simulator.cluster.zones import HEALTHY_TIMEOUTS, LeaderPreference
 from simulator.environment import Environment
@@ -122,6 +123,8 @@ class World:
 
     def start(self) -> None:
         """Starts nodes, clients and faults."""
+        if self.env.plan.old_log:
+            store_old_log(self.cluster)
         self.cluster.start()
         self.clients.start()
         self._members.begin()
@@ -233,6 +236,7 @@ _KINDS = {
     "restores": "with restores",
     "mixed_producers": "with mixed producers",
     "upgrades": "of two versions",
+    "old_log": "from an old log",
     "groups": "with groups",
     "group_changes": "with changes of groups",
     "web": "with HTTP",

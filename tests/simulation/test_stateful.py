@@ -25,10 +25,17 @@ from simulator.history import Violation
 from simulator.plan import Plan
 from simulator.world import World
 
+from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.raft.election import ElectionTiming
 
 NODES = st.integers(1, 5).map(lambda number: f"n{number}")
 ELECTION_S = 0.3
+
+
+@pytest.fixture(autouse=True)
+def restore_known_level(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each simulated node sets the level that it knows, which other tests must not inherit."""
+    monkeypatch.setattr(FeatureLevel, "KNOWN", FeatureLevel.KNOWN)
 
 
 class Cluster(RuleBasedStateMachine):

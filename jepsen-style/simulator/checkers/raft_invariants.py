@@ -16,6 +16,7 @@
 | a leader does not rely on what a node had before it lost its disk, once it knows of that | `raft.joining` |
 | a node uses the members in its log, and none whose entry was removed | Raft dissertation 4.1 |
 | members change one at a time: a log has one change at most that is not committed | the same |
+| below the floor of feature levels, a leader proposes only the members before the level | `format.levels` |
 
 The checks wrap methods of each new core's journal and machine. The product's code stays as it is.
 """
@@ -26,9 +27,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from lanyinglog.format.batch import BatchView
+from lanyinglog.format.levels import LEVEL_FLOOR
 from lanyinglog.format.results import Stored
 from lanyinglog.log.core import LogCore
-from lanyinglog.machine.commands import NO_OP
+from lanyinglog.machine.commands import KIND_LEVEL, KIND_MEMBERS, NO_OP, parse_entry
 from lanyinglog.machine.state_machine import Applied
 from lanyinglog.raft.messages import Append, Appended, Committed, Heartbeat, Join, PeerMessage, Vote, VoteRequest
 from lanyinglog.store.types import Entry, entry_crc
@@ -80,6 +82,7 @@ class RaftInvariants:
         self._votes: dict[tuple[str, int], str] = {}  # voter, term -> candidate
         self._entries: dict[tuple[int, int], tuple[int, int]] = {}  # index, term -> CRC, term of the entry before
         self._stood_before_wipe: dict[tuple[str, int], int] = {}  # candidate, term -> lost disks until then
+        self._written_offline: set[tuple[int, int]] = set()  # index and term of the entries that no leader proposed
         self._rewound_before = 0
         self._counted_before: tuple[int, int] | None = None
         self._promised: dict[str, int] = {}  # node -> the term of its last vote or answer to an append
@@ -110,6 +113,8 @@ class RaftInvariants:
             drop(position)
 
         def watched_apply(index: int, command: bytes) -> Applied:
+            if machine.level < LEVEL_FLOOR:
+                self._check_below_floor(journal.entry(index))
             applied = apply(index, command)
             self.committed_log.applied(node, journal.entry(index), applied)
             return applied
@@ -151,6 +156,13 @@ class RaftInvariants:
                 detail = f"{node.name} starts at entry {machine.applied} with seq {machine.last_seq}, not {record}"
                 raise Violation("state-machine safety", detail, ("node", node.name), ("entry", machine.applied))
 
+    def _check_below_floor(self, entry: Entry) -> None:
+        """Checks an entry that is applied below the floor. A leader may propose only the members before the level."""
+        kinds = [kind for kind, _, _ in parse_entry(entry.command).commands if kind != KIND_MEMBERS]
+        if kinds and kinds[0] != KIND_LEVEL and (entry.index, entry.term) not in self._written_offline:
+            detail = f"entry {entry.index} has a command of kind {kinds[0]} before the log has level {LEVEL_FLOOR}"
+            raise Violation("the floor comes first", detail, ("entry", entry.index))
+
     def _appended(self, node: NodeView, index: int, term: int, crc: int) -> None:
         log = self._seen[node.name].log
         before = log[-1][0]
@@ -181,6 +193,7 @@ class RaftInvariants:
                 detail = f"entry {index} of term {term} begins a restored log, and is another one in the log before"
                 raise Violation("log matching", detail, ("entry", index), ("term", term))
             before = term
+            self._written_offline.add((index, term))
         self.committed_in = list(committed_in)
         self._promised.clear()
 

@@ -6,7 +6,6 @@ drawn at random, and each is put to the disk and to memory, wherever the node ha
 | rule | meaning |
 |---|---|
 | index equals scan | forward reads, the last N messages, topic listings and counts are those of the scan |
-| topic table | below feature level 9, each retained topic has a row and a number of its own, as earlier releases need |
 """
 
 from __future__ import annotations
@@ -16,7 +15,6 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from lanyinglog.errors import CorruptEntry
-from lanyinglog.format.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.results import TopicStat
 from lanyinglog.format.topics import matcher
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder, is_dense
@@ -174,8 +172,6 @@ class _Audit:
                     self._check_page_back(source, filters, first_seq, last_seq)
         self._check_listing()
         self._check_counts()
-        if self._applier.machine.level < UNLIMITED_TOPICS_SINCE:
-            self._check_topic_table()
 
     def _check_read(self, source: Any, filters: Sequence[str], first_seq: int, last_seq: int) -> None:
         through = after = self._rng.choice((first_seq, self._rng.randint(first_seq, last_seq))) - 1
@@ -249,13 +245,6 @@ class _Audit:
             pass
         _compare(self._node, "the count of topics", node.counts.topics.count, len(self._scan.topics))
         _compare(self._node, "the count of purged messages", node.counts.purged_messages, self._scan.purged_messages)
-
-    def _check_topic_table(self) -> None:
-        table, about = self._applier.machine.topics._table, ("node", self._node.name)
-        if missing := [topic for topic in self._scan.topics if topic not in table]:
-            raise Violation("topic table", f"{self._node.name} has messages of {missing}, and no row", about)
-        if len({topic.number for topic in table.values()}) < len(table):
-            raise Violation("topic table", f"two topics have the same number on {self._node.name}", about)
 
 
 def _finish(steps: Steps[T]) -> tuple[T] | None:

@@ -7,7 +7,6 @@ from typing import Any
 
 from lanyinglog.log import indexer, page, stored_reads, tail, tail_index
 from lanyinglog.log.topic_index import index, merge, search, search_cache, segment, topic_count
-from lanyinglog.machine import legacy_topic_table
 from simulator.plan import Plan
 
 POLL_TIMEOUTS = 1.0
@@ -55,5 +54,4 @@ def index_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
         (page, "SCANNED_BYTES_PER_RUN", 200),
         (stored_reads, "DENSE_RUNS_MIN", 1),
         (stored_reads, "LOCATED_RUNS_MAX", 8),
-        *([(legacy_topic_table, "TOPICS_MAX", choose((12, 30)))] if plan.upgrades else ()),
     ]

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from lanyinglog.errors import CorruptEntry, StorageFull, StoreError, UnsupportedVersion
+from lanyinglog.format.levels import LEVEL_FLOOR
 from lanyinglog.log import loop
 from lanyinglog.log.batcher import Batcher, BatcherLimits, notify
 from lanyinglog.log.core import LogCore
@@ -49,10 +50,8 @@ BUG_ERRORS = (AssertionError, KeyError, ValueError, TypeError, IndexError, Attri
 """The exceptions that indicate a bug in the product."""
 
 
-NEWEST_LEVEL = FeatureLevel.KNOWN
-"""The highest feature level that the version under test knows."""
-OLD_LEVEL = 8
-"""The level of a node that is not upgraded yet. An upgrade from it crosses every later change of the state."""
+NEWEST_LEVEL = FeatureLevel.KNOWN + 1
+"""The level of an upgraded node. It is invented, because the product knows none above that of the previous release."""
 
 
 class ProcessDied(Exception):
@@ -105,7 +104,7 @@ class Node:
         """Both as in `LogSetup`."""
         self.is_member = name in env.initial_members
         """Whether it is a member, or is about to become one. Otherwise it is never started."""
-        self.level = OLD_LEVEL if env.plan.upgrades and self.is_member else NEWEST_LEVEL
+        self.level = LEVEL_FLOOR if env.plan.upgrades and self.is_member else NEWEST_LEVEL
         """The highest feature level that its version knows."""
         self.crash_countdown: int | None = None
         self.slow_s = 0.0

@@ -23,7 +23,6 @@ from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.log.page import PageBuilder
 from lanyinglog.log.stored_reads import History
-from lanyinglog.machine.commands import KIND_ERA, SINCE
 from lanyinglog.session.subscription import ANOTHER_ERA
 from lanyinglog.wire.replies import Acked, ConnectionLimits, Error, Pong, Subscribed, Welcome, encode_push
 from lanyinglog.wire.requests import Credit, Hello, Origin, Ping, Publish, Subscribe
@@ -128,16 +127,14 @@ class SessionServerStub:
     def _answer(self, session: Session, request: int, message: Any) -> None:
         core = self._node.core
         if isinstance(message, Hello):
-            # Without a restore eras decide nothing, so nodes of other runs tell none, as those of older versions.
-            tells = self._node.env.plan.restores and self._node.level >= SINCE[KIND_ERA]
             session.eras = core.announced_eras
-            cluster, lineage = self._node.committed_log.cluster, session.eras if tells else None
-            welcome = Welcome(1, self._node.name, cluster, core.hooks.leader_hint(), LIMITS, lineage=lineage)
+            cluster = self._node.committed_log.cluster
+            welcome = Welcome(1, self._node.name, cluster, core.hooks.leader_hint(), LIMITS, lineage=session.eras)
             session.connection.to_client((request, welcome))
         elif isinstance(message, Publish):
             batch = parse_batch(message.batch)
             core.hooks.wants_read = self._condition_reads.wake
-            # Two of three producers are users. The core drops the owner until the log's feature level has owners.
+            # Two of three producers are users.
             is_user = self._node.env.plan.tables and (user := sum(batch.producer) % 3)
             ticket = core.submit(with_owner(batch, token_owner("app", f"u{user}") if is_user else ""), self._node.now)
             session.unacknowledged.append((request, ticket, batch))

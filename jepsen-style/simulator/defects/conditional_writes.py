@@ -9,11 +9,7 @@ from lanyinglog.client.consumer.transaction_queue import TransactionQueue
 from lanyinglog.client.consumer.worker_connection import WorkerConnection
 from lanyinglog.client.producer import joint, sequencer
 from lanyinglog.errors import Conflict, LanyingError, UnverifiableCondition
-from lanyinglog.format.batch import BatchView, parse_batch, without_conditions
 from lanyinglog.format.conditions import Condition, Refusal
-from lanyinglog.format.levels import CONDITIONS_SINCE
-from lanyinglog.log import core
-from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.conditions import check, gate, pending_writes
 from lanyinglog.log.conditions.check import ConditionCheck
 from lanyinglog.log.conditions.sums import RoundSums
@@ -143,23 +139,6 @@ def conditions_end_the_producer() -> Sequence[Change]:
 
 def _is_refusal(result: object) -> bool:
     return isinstance(result, Conflict | UnverifiableCondition)
-
-
-# --------------------------------------------------------------------------------------------------------- older nodes
-@defect("a log with older members drops the conditions, and stores the batch", caught_by=["conditions hold"])
-def conditions_dropped_when_old() -> Sequence[Change]:
-    queue = LogCore._queue
-
-    def queue_anyway(self: LogCore, batch: BatchView, now: float) -> Ticket:
-        is_old = self.applier.machine.level < CONDITIONS_SINCE
-        return queue(self, parse_batch(without_conditions(batch)) if is_old else batch, now)
-
-    return [(LogCore, "_queue", queue_anyway)]
-
-
-@defect("a leader takes conditions before all members support them", caught_by=["a refusal is justified"])
-def conditions_need_no_level() -> Sequence[Change]:
-    return [(core, "CONDITIONS_SINCE", 0)]
 
 
 # ---------------------------------------------------------------------------------------------------------- increments

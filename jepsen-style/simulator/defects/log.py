@@ -99,6 +99,11 @@ def level_raised_alone() -> Sequence[Change]:
     return [(LogCore, "_levels", lambda self: {self.replica.node: FeatureLevel.KNOWN})]
 
 
+@defect("a leader proposes other commands before it raises an old log", caught_by=["the floor comes first"])
+def level_comes_second() -> Sequence[Change]:
+    return [(LogCore, "_put_level_first", lambda self, now: None)]
+
+
 @defect("timestamps are the leader's wall clock, even if that goes back", caught_by=["P2 timestamps"])
 def wall_clock_alone() -> Sequence[Change]:
     first = lambda a, b: a  # noqa: E731  # stands for the builtin `max` in these two modules

@@ -19,7 +19,6 @@ from lanyinglog.client.consumer import demand, transaction_queue, worker, worker
 from lanyinglog.client.network import connection, zones
 from lanyinglog.client.producer import sender
 from lanyinglog.client.timing import Timing
-from lanyinglog.errors import UnsupportedVersion
 from lanyinglog.format import groups
 from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.groups import admin, coordinator, dead_letter_writer, delayed_publisher
@@ -82,8 +81,6 @@ class Application(Host):
                 await self.live()
                 if not scope.cancel_called:
                     self.env.scheduler.after(0.1 * self.scale, self.start, self.incarnation)
-        except* UnsupportedVersion:  # not every node has run yet, so the log knows no groups
-            self.env.scheduler.after(self.scale, self.start, self.incarnation)
         except* Exception as error:
             self._fail(error)
 

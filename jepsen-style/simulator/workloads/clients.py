@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from lanyinglog.machine.commands import KIND_GROUP, SINCE
 from simulator.checkers.consumer_groups import DeliveryChecker
 from simulator.checkers.group_changes import GroupChangeChecker
 from simulator.checkers.stock import StockChecker
@@ -72,12 +71,7 @@ class Applications:
 
     @property
     def are_done(self) -> bool:
-        """Whether all groups have settled everything, and all delayed messages are published. The log supports groups
-        only after all its nodes have run, and a node with a corrupt disk may never run again."""
-        if self.checker.machine.level < SINCE[KIND_GROUP] and not all(
-            node.alive for node in self._cluster.nodes.values()
-        ):
-            return True
+        """Whether all groups have settled everything, and all delayed messages are published."""
         if self._changes is not None and not self._changes.is_done:
             return False
         return self.checker.is_done and all(application.is_idle for application in self.all)

@@ -15,21 +15,13 @@ from lanyinglog.errors import (
     Rewound,
     StorageFull,
     Unavailable,
-    UnsupportedVersion,
     UnverifiableCondition,
 )
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.tables import table_topic
 from simulator.checkers.conditions import ConditionalCall
 from simulator.workloads.application import Application
-from simulator.workloads.conditional_writers import (
-    ROWS,
-    SEATS,
-    Subject,
-    has_conditions_enabled,
-    read_conditions,
-    with_guess,
-)
+from simulator.workloads.conditional_writers import ROWS, SEATS, Subject, read_conditions, with_guess
 
 FAILURES = (NotSent, OutcomeUnknown, Rewound, StorageFull, Unavailable)
 
@@ -45,11 +37,8 @@ class ConditionalClient(Application):
             await trio.sleep(self.scale * self.rng.expovariate(10 if self.env.healed else 1.5))
             self._made += 1
             was_healed, write = self.env.healed, self.rng.choice((self._put, self._publish, self._publish_once))
-            try:
-                with suppress(*FAILURES):
-                    self.is_idle = await write(client, f"{self.name}/{self._made}") and was_healed
-            except UnsupportedVersion:
-                self.is_idle = was_healed and not has_conditions_enabled(self.cluster)
+            with suppress(*FAILURES):
+                self.is_idle = await write(client, f"{self.name}/{self._made}") and was_healed
         await trio.sleep_forever()
 
     async def _put(self, client: lanyinglog.Client, name: str) -> bool:

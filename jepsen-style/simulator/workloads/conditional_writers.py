@@ -12,10 +12,9 @@ from typing import NamedTuple
 
 from lanyinglog.client.producer.flight import InflightBatch
 from lanyinglog.client.producer.sequencer import Sequencer
-from lanyinglog.errors import BadBatch, Conflict, LanyingError, UnsupportedVersion, UnverifiableCondition
+from lanyinglog.errors import BadBatch, Conflict, LanyingError, UnverifiableCondition
 from lanyinglog.format.batch import decode_run, encode_batch, encode_in_parts
 from lanyinglog.format.conditions import Condition, encode_conditions
-from lanyinglog.format.levels import CONDITIONS_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import table_of, table_topic
 from lanyinglog.format.topics import matcher
@@ -74,11 +73,6 @@ def with_guess(condition: Condition, rng: random.Random) -> Condition:
     """A condition that may be false at first, and true for a later copy of its batch."""
     seq = condition.seq + rng.randint(1, 8) if condition.key is None else 0
     return condition._replace(seq=seq, era=None)
-
-
-def has_conditions_enabled(cluster: Cluster) -> bool:
-    """Whether the log has the feature level. An older node, or one that never starts again, prevents that."""
-    return any(node.alive and node.core.applier.machine.level >= CONDITIONS_SINCE for node in cluster.nodes.values())
 
 
 class ConditionalWriter(SimulatedProducer):
@@ -193,8 +187,7 @@ class ConditionalWriter(SimulatedProducer):
             raise Violation("a refusal is justified", detail, ("client", self.name))
         super()._settle(batch, result)
         if batch is self._last_attempt:
-            is_unsupported = isinstance(result, UnsupportedVersion) and not has_conditions_enabled(self._cluster)
-            self._has_finished = isinstance(result, Stored) or is_unsupported
+            self._has_finished = isinstance(result, Stored)
 
 
 class Races:

@@ -14,7 +14,6 @@ from typing import Any
 from lanyinglog.access import authenticator, tokens
 from lanyinglog.access.rights import Token
 from lanyinglog.format.batch import Message
-from lanyinglog.format.levels import WALL_TIME_SINCE
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
 from lanyinglog.machine.commands import KIND_ACCESS
@@ -124,8 +123,6 @@ class EdgeVisitors:
             assert isinstance(node, TrioNode)
             if node.alive and not node.installing and node.core.replica.leads and not self._env.healed:
                 reader = node.service.reader
-                if reader.level < WALL_TIME_SINCE:
-                    return
                 key = {"public": "x", "life_s": LIFE_S, "subscribe": [">"]}
                 change = ("revoke", KEY, token.partition(":")[0]) if KEY in reader.access.keys else ("set", KEY, key)
                 body = encode_access(*change, reader.wall_time().candidates_ns)

@@ -6,19 +6,14 @@ it.
 
 from __future__ import annotations
 
-import random
-from dataclasses import replace
-
 import trio
 
 import lanyinglog
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.client.consumer.worker_protocol import WorkerProtocol
 from lanyinglog.client.transaction import Transaction
 from lanyinglog.errors import Conflict, StorageFull, UnverifiableCondition
 from lanyinglog.format.tables import table_topic
-from lanyinglog.wire.groups import Working
 from simulator.checkers.committed_log import SentBatch
 from simulator.checkers.conditions import ConditionalCall
 from simulator.checkers.consumer_groups import (
@@ -35,13 +30,6 @@ from simulator.workloads.application import Application
 from simulator.workloads.conditional_writers import ROWS, SEATS, Subject, read_conditions, with_guess
 
 
-class _Released(WorkerProtocol):
-    """The worker of 0.4.0, which does not know `Working.fences`."""
-
-    def joined(self, working: Working, asked_at: float, now: float) -> None:
-        super().joined(replace(working, fences=None), asked_at, now)
-
-
 class Worker(Application):
     """A member of ``group``."""
 
@@ -51,7 +39,6 @@ class Worker(Application):
     def __init__(self, cluster: Cluster, nemesis: Nemesis, name: str, group: GroupChecker) -> None:
         super().__init__(cluster, nemesis, name)
         self.group = group
-        self._is_released = random.Random(f"{self.env.plan.seed} {name} release").random() < 0.3
         self._made = 0
         self._credit = 1
         self._acked: list[Job] = []
@@ -64,10 +51,7 @@ class Worker(Application):
         self._acked = []
         credit = self._credit = self.rng.choice((1, 3, 10))
         options = {"mode": group.mode, "max_deliver": group.max_deliver, "ack_timeout": group.ack_timeout_s}
-        jobs = client.work(group.name, group.filters, credit=credit, **options)
-        if self._is_released:
-            jobs._connection.protocol = _Released(jobs._inflight, jobs._demand)
-        async with jobs:
+        async with client.work(group.name, group.filters, credit=credit, **options) as jobs:
             with trio.move_on_after(self.scale * self.rng.choice(self.LIVES)):
                 async with trio.open_nursery() as tasks:
                     tasks.start_soon(self._flush, jobs)

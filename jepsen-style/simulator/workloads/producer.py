@@ -104,7 +104,7 @@ class SimulatedProducer:
         tokens: list[tuple[str, bytes]] = []
         for _ in range(rng.choice((1, 1, 1, 2, 3))):
             topic = rng.choice(self.topics)
-            if topic == PARIS:  # one topic per customer, so many that the topic table has to evict some
+            if topic == PARIS:  # one topic per customer, so that topics come and go
                 topic += f".{self.name}{self.made // 2}"
             elif self._plan.index_faults and rng.random() < 0.4:
                 topic = f"user.{rng.randrange(12)}{rng.choice(USER_SUFFIXES)}"

@@ -19,7 +19,6 @@ from typing import Any
 from lanyinglog.access import authenticator
 from lanyinglog.access.rights import Token
 from lanyinglog.errors import LanyingError
-from lanyinglog.format.levels import WALL_TIME_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.limits import TOKEN_LEEWAY_S
 from lanyinglog.log.batcher import Ticket
@@ -153,7 +152,7 @@ class TokenWorkload:
     def _command(self) -> None:
         """Asks a leader to create the key, or to revoke tokens."""
         for node in self._cluster.nodes.values():
-            if not node.runs or node.installing or node.core.applier.machine.level < WALL_TIME_SINCE:
+            if not node.runs or node.installing:
                 continue
             user = self._rng.choice((*USERS, ""))
             revokes = KEY in _access(node).keys
