@@ -15,7 +15,7 @@ from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.node_search import open_first
 from lanyinglog.client.network.node_table import FailedServers
-from lanyinglog.errors import ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
+from lanyinglog.errors import ConfigError, LanyingError, ProtocolError, Unavailable
 from lanyinglog.net.address import Address
 from lanyinglog.wire.backup import Backup, BackupEnd, BackupPart, EntriesEnd, EntriesPart, ReadEntries
 from lanyinglog.wire.base import WireMessage
@@ -44,8 +44,6 @@ class LogSource:
         try:
             if conn.welcome.edge:
                 raise ConfigError(f"{conn.address} is an edge, which stores nothing: give the nodes' addresses")
-            if ReadEntries.FEATURE not in conn.welcome.features:
-                raise UnsupportedVersion(f"the release of {conn.welcome.node} can't be archived: upgrade all nodes")
             yield conn
         except (ConnectionLost, LanyingError) as error:
             self._failed.note(conn.address)

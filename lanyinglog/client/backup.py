@@ -11,7 +11,7 @@ from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.watcher import Watcher
 from lanyinglog.client.requests.calls import ask_each
-from lanyinglog.errors import BadRequest, ConfigError, LanyingError, ProtocolError, Unavailable, UnsupportedVersion
+from lanyinglog.errors import BadRequest, ConfigError, LanyingError, ProtocolError, Unavailable
 from lanyinglog.net.address import Address
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.backup import Backup, BackupEnd, BackupPart
@@ -37,15 +37,15 @@ class BackupSource:
 async def choose_source(servers: Servers, *, node: str | None, timeout: float) -> BackupSource:
     """Chooses ``node`` if given, otherwise an up-to-date follower, to spare the leader.
 
-    Raises `Unavailable`, `ConfigError` or `UnsupportedVersion`.
+    Raises `Unavailable` or `ConfigError`.
     """
 
-    async def about(_: Servers, conn: Channel) -> tuple[Address, bool]:
-        return conn.address, Backup.FEATURE in conn.welcome.features
+    async def address_of(_: Servers, conn: Channel) -> Address:
+        return conn.address
 
-    answers, silent_ones = await ask_each(servers, about, timeout, is_brief=True)
+    answers, silent_ones = await ask_each(servers, address_of, timeout, is_brief=True)
     if silent_ones and node not in (None, *(status["node"] for status, _ in answers)):  # it may be outside the quorum
-        answers, _ = await ask_each(servers, about, timeout)
+        answers, _ = await ask_each(servers, address_of, timeout)
     statuses = [status for status, _ in answers]
     if all(status.get("edge") for status in statuses):
         raise ConfigError(f"{statuses[0]['node']} is an edge, which stores nothing: give a node's address in --server")
@@ -56,14 +56,8 @@ async def choose_source(servers: Servers, *, node: str | None, timeout: float) -
             silent.advice = "start it, or take the backup from another node"
             raise silent
         raise ConfigError(f"--node {node}: the cluster has no such node")
-    able = [(status, address) for status, (address, can_stream) in wanted if can_stream]
-    if not able:
-        names = ", ".join(status["node"] for status, _ in wanted)
-        old = UnsupportedVersion(f"{names}: this release of lanyinglog can't stream a backup")
-        old.advice = "upgrade a node, or take the backup on a node's machine with --data or --dir"
-        raise old
     best, address = max(
-        able,
+        wanted,
         key=lambda answer: (
             not answer[0].get("damaged"),
             not answer[0].get("catch_up") and answer[0].get("leader") is not None,

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.requests import calls, operations
-from lanyinglog.errors import BadRequest, UnsupportedVersion
+from lanyinglog.errors import BadRequest
 from lanyinglog.format.fate import FATE_KEY_BYTES_MAX, JOBS_LIMIT_MAX, Fate, Fates, JobPage, JobStatus
 from lanyinglog.format.routes import MAIN, AmbiguousLog, Routes, in_words
 
@@ -22,8 +20,7 @@ async def fate_of_seq(logs: Logs, log: str | None, seq: int, *, timeout: float) 
         groups = [JobStatus.of(row) for row in answer["rows"]]
         return Fate(name, seq, answer["retained"], answer["timestamp"], answer["topic"], answer["key"], groups)
 
-    with _explaining_older_servers():
-        return await logs.routed(ask, timeout=timeout, is_read=True)
+    return await logs.routed(ask, timeout=timeout, is_read=True)
 
 
 async def newest_fates(
@@ -40,8 +37,7 @@ async def newest_fates(
             names = (log,)
         return dict(zip(names, await operations.in_each(names, search_in), strict=True))
 
-    with _explaining_older_servers():
-        answers = await logs.routed(search, timeout=timeout, is_read=True)
+    answers = await logs.routed(search, timeout=timeout, is_read=True)
     matches = []
     for name, answer in answers.items():
         matches += [(match["timestamp"], name, match["seq"]) for match in answer["matches"]]
@@ -62,8 +58,7 @@ async def job_page(logs: Logs, log: str | None, group: str, *, after: int, limit
         return len(rows) < limit
 
     arguments = {"group": group, "after": after}
-    with _explaining_older_servers():
-        answer = await operations.ask(logs, log, "group_jobs", arguments, timeout=timeout, select=select)
+    answer = await operations.ask(logs, log, "group_jobs", arguments, timeout=timeout, select=select)
     jobs = [JobStatus.of(row) for row in answer["rows"][:limit]]
     return JobPage(jobs, more=answer["more"] or len(answer["rows"]) > limit)
 
@@ -76,17 +71,3 @@ def _key_hex(key: str | bytes | None) -> str | None:
     if not isinstance(key, bytes) or len(key) > FATE_KEY_BYTES_MAX:
         raise BadRequest(f"key must be text or bytes, of at most {FATE_KEY_BYTES_MAX} bytes, not {key!r:.99}")
     return key.hex()
-
-
-@contextmanager
-def _explaining_older_servers() -> Iterator[None]:
-    """Turns an older server's "has no operation" into `UnsupportedVersion`. Its own error lists every operation that it
-    has.
-    """
-    try:
-        yield
-    except BadRequest as error:
-        server, lacks_operation, _ = error.message.partition(" has no operation ")
-        if not lacks_operation:
-            raise
-        raise UnsupportedVersion(f"{server} can't tell the state of a job: upgrade the nodes and edges") from None

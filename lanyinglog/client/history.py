@@ -43,7 +43,6 @@ class HistoryPage:
 
 
 class _HistoryReader(PipelinedReads[HistoryRequest | CountRequest, HistoryPage | Sequence[int]]):
-    FRAME, SUBJECT = HistoryRequest, "history and counts"
     FAILS_FAST_WITHOUT = Need.LEADER  # a node that has none refuses these reads
     _asks_small = False  # whether this connection's last request for a page did
     _undecodable: int | None = None  # the first seq of the run that failed last

@@ -185,10 +185,6 @@ class Presence(AsyncWithOnly):
             self._wake()
 
     async def _read(self, scope: anyio.CancelScope, conn: NodeConnection) -> None:
-        if WatchPresence.FEATURE not in conn.welcome.features:
-            raise UnsupportedVersion(
-                f"{conn.address} is of a version without live presence: upgrade all nodes and edges"
-            )
         await self._servers.learn_members_later(conn)
         shared = Multiplexer(self._servers, conn, Need.ANY_NODE, awaits_pushes=lambda: True)
         shared.watcher.give_up_within(self._timeout)

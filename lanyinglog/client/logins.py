@@ -8,7 +8,7 @@ from typing import Any, Literal, NamedTuple
 
 import anyio.to_thread
 
-from lanyinglog.errors import BadRequest, UnsupportedVersion
+from lanyinglog.errors import BadRequest
 from lanyinglog.format.logins import LOGINS_AT_ONCE_MAX, encode_password, parse_password_file
 from lanyinglog.format.rooms import check_user
 
@@ -81,9 +81,9 @@ class Logins:
 async def forget_login(logins: Logins, user: str) -> None:
     """Removes the MQTT login of ``user``, and only logs it if that is refused.
 
-    Forgetting a user needs neither the right ``admin`` nor nodes that know logins, so it must not fail for them.
+    Forgetting a user does not need the right ``admin``, so it must not fail without it.
     """
     try:
         await logins.remove(user)
-    except (BadRequest, UnsupportedVersion) as error:
+    except BadRequest as error:
         logging.getLogger("lanyinglog").info("%r keeps any MQTT login: %s", user, error.message)

@@ -15,9 +15,8 @@ from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost
 from lanyinglog.client.network.pool import Traffic
 from lanyinglog.client.requests.calls import ask_each, ask_node
-from lanyinglog.errors import BadRequest, Unavailable, UnsupportedVersion
+from lanyinglog.errors import Unavailable
 from lanyinglog.format.routes import MAIN
-from lanyinglog.format.topics import covers
 from lanyinglog.net.address import Address, parse_address
 from lanyinglog.tasks.racing import gather
 from lanyinglog.wire.monitoring import FILTERS_ASKED_MAX
@@ -48,14 +47,7 @@ async def readers_of(servers: Servers, filters: Filters, *, timeout: float) -> R
 
 
 async def _at_node(filters: Filters, servers: Servers, conn: Channel) -> tuple[Address, Readers]:
-    try:
-        return conn.address, await _ask(servers, conn, filters, at_edges=False)
-    except (BadRequest, UnsupportedVersion):  # a node of an earlier release
-        rows, asked = (await ask_node(servers, conn, "clients"))["rows"], filters.get(MAIN, ())
-        found = (
-            (filter, row) for filter in asked for row in rows if any(covers(own, filter) for own in row["filters"])
-        )
-        return conn.address, Counter((filter, row.get("user") or "") for filter, row in found)
+    return conn.address, await _ask(servers, conn, filters, at_edges=False)
 
 
 async def _at_log(

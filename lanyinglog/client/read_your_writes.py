@@ -63,13 +63,11 @@ class SeenSeqs:
             return None
         return lineage[-1].id
 
-    def min_seq(self, lineage: Lineage | None) -> int | None:
+    def min_seq(self, lineage: Lineage) -> int | None:
         """The seq that a node with ``lineage`` must have. None if that node lags by a whole era."""
         newest = 0
         for known, seq in self._newest.items():
-            shared: int | None = seq
-            if lineage is not None:
-                shared = shared_with(known, lineage)
+            shared = shared_with(known, lineage)
             if shared is None:
                 return None
             newest = max(newest, min(seq, shared))

@@ -367,7 +367,7 @@ function confirmThen(question, particulars, label, act) {
 /** What the health checks know that would hold a broadcast up, such as that no pusher runs. */
 async function obstacles() {
   const { findings } = await request("push/findings").catch(() => ({ findings: [] })) // other requests report an outage
-  return findings.map((finding) => t`Warning: ${reasonOf(finding.coded ?? finding.found)}.`).join(" ")
+  return findings.map((finding) => t`Warning: ${reasonOf(finding.coded)}.`).join(" ")
 }
 
 async function review() {
@@ -595,14 +595,14 @@ const missingItem = (why) => make("li", {}, explanationOf(why)[0], make("p", {},
 
 function stepOf({ status, provider, reason, coded }, isBroadcast) {
   const name = isBroadcast && status === "queued" ? t`passed on to be sent` : stateName(status)
-  return [name, provider && `(${provider})`, reason && reasonOf(coded ?? reason)].filter(Boolean).join(" ")
+  return [name, provider && `(${provider})`, reason && reasonOf(coded)].filter(Boolean).join(" ")
 }
 
 /**
  * Sums up what became of a notification. A node's summary is in English, so in another language it is the last decision
  * and what came of it.
  */
-function summaryOf({ summary, steps, broadcast, coded_waits_for = [] }) {
+function summaryOf({ summary, steps, broadcast, coded_waits_for }) {
   if (!isTranslated) return summary
   const current = steps.filter((step) => step === steps.at(-1) || !["waiting", "held", "queued"].includes(step.status))
   return [...new Set(current.map((step) => stepOf(step, broadcast))), ...coded_waits_for.map(reasonOf)].join("; ") || t`no record`

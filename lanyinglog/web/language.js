@@ -22,9 +22,7 @@ export function t(parts, ...values) {
 }
 
 export const isTranslated = language !== "en"
-/**
- * Translates a reason or warning that a node has given a code (push/reasons.py). An earlier node gives only the text.
- */
+/** Translates a reason or warning that a node has given a code (push/reasons.py). Its values may be plain text. */
 export function reasonOf(coded) {
   if (typeof coded === "string") return coded
   return reasons[coded.code]?.replaceAll(/\{(\w+)\}/g, (_, name) => reasonOf(coded.values[name])) ?? coded.text

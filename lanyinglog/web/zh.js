@@ -534,7 +534,6 @@ export default {
   "Until local time": "截止时间（本地）",
   "Until the provider took it: at most this for half of them": "到推送通道接收为止：一半不超过此值",
   "Until the receiver took it: at most this for half of them": "到接收方接收为止：一半不超过此值",
-  "upgrade the nodes to group and filter dead letters here": "升级节点后才能在此分组和筛选死信",
   "User": "用户",
   "User or address": "用户或地址",
   "Users": "用户数",

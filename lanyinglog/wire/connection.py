@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import CLIENT_MESSAGES, NODE_MESSAGES, from_frame, to_parts
+from lanyinglog.wire.concurrency import SMALL_FEATURE
 from lanyinglog.wire.frames import Frame, FrameDecoder
 from lanyinglog.wire.replies import FRAME_BYTES_MAX, Error, Welcome, decode_acked
 from lanyinglog.wire.requests import HELLO_BYTES_MAX, PROTOCOL_VERSION, Hello, Publish
@@ -198,11 +199,18 @@ class Connection:
             self._negotiate(message)
             self._decoder.frame_bytes_max = self._frame_bytes_max
         elif isinstance(message, Welcome):
-            low, high = self._versions
-            if not low <= message.version <= high:
-                raise UnsupportedVersion(f"the node chose version {message.version}, but {low} to {high} were offered")
-            self.version = message.version
+            self._accept_welcome(message)
         self.state = state
+
+    def _accept_welcome(self, welcome: Welcome) -> None:
+        """Adopts the version that the server chose. Raises `UnsupportedVersion` if this side can't use that server."""
+        low, high = self._versions
+        if not low <= welcome.version <= high:
+            raise UnsupportedVersion(f"the node chose version {welcome.version}, but {low} to {high} were offered")
+        # A welcome names no release. A server with this feature has all earlier ones, so no caller tests for those.
+        if SMALL_FEATURE not in welcome.features:
+            raise UnsupportedVersion("the server is too old for this client: upgrade the nodes and edges first")
+        self.version = welcome.version
 
     def _negotiate(self, hello: Hello) -> None:
         low, high = self._versions

@@ -11,7 +11,7 @@ import pytest
 
 from lanyinglog.client import backup
 from lanyinglog.client.network.failures import ConnectionLost
-from lanyinglog.errors import Busy, ConfigError, ProtocolError, Unavailable, UnsupportedVersion
+from lanyinglog.errors import Busy, ConfigError, ProtocolError, Unavailable
 from lanyinglog.net.address import Address
 from lanyinglog.wire.backup import BackupEnd, BackupPart
 from lanyinglog.wire.replies import Error
@@ -23,7 +23,7 @@ FOLLOWER = {"node": "n2", "role": "follower", "leader": "n1", "commit": 89}
 
 def _choose(monkeypatch: pytest.MonkeyPatch, *statuses: dict[str, Any], node: str | None = None) -> backup.BackupSource:
     async def ask_each(*_: object, **__: object) -> object:
-        return [(status, (HERE, not status.get("old"))) for status in statuses], {}
+        return [(status, HERE) for status in statuses], {}
 
     monkeypatch.setattr(backup, "ask_each", ask_each)
     return asyncio.run(backup.choose_source(None, node=node, timeout=1))  # type: ignore[arg-type]
@@ -31,7 +31,7 @@ def _choose(monkeypatch: pytest.MonkeyPatch, *statuses: dict[str, Any], node: st
 
 @pytest.mark.parametrize(
     ("trouble", "chosen"),
-    [({}, "n2"), ({"old": True}, "n1"), ({"damaged": [5]}, "n1"), ({"catch_up": "a"}, "n1"), ({"leader": None}, "n1")],
+    [({}, "n2"), ({"damaged": [5]}, "n1"), ({"catch_up": "a"}, "n1"), ({"leader": None}, "n1")],
 )
 def test_a_sound_follower_is_preferred(trouble: dict[str, Any], chosen: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert _choose(monkeypatch, LEADER, FOLLOWER | trouble) == backup.BackupSource(
@@ -46,7 +46,6 @@ def test_it_is_noted_if_no_leader_says_what_is_committed(monkeypatch: pytest.Mon
 @pytest.mark.parametrize(
     ("node", "error", "wording"),
     [
-        ("n2", UnsupportedVersion, "can't stream"),
         ("n3", Unavailable, "does not answer"),
         ("n4", ConfigError, "no such"),
     ],
@@ -55,7 +54,7 @@ def test_a_named_node_that_can_not_serve_is_not_replaced(
     node: str, error: type[Exception], wording: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(error, match=wording):
-        _choose(monkeypatch, LEADER, FOLLOWER | {"old": True}, node=node)
+        _choose(monkeypatch, LEADER, FOLLOWER, node=node)
 
 
 @pytest.mark.parametrize(

@@ -19,9 +19,8 @@ from lanyinglog import Condition
 from lanyinglog.client import conditions
 from lanyinglog.client.producer import joint
 from lanyinglog.client.read_your_writes import SeenSeqs
-from lanyinglog.errors import BadRequest, BadTopic, Conflict, UnsupportedVersion, UnverifiableCondition
+from lanyinglog.errors import BadRequest, BadTopic, Conflict, UnverifiableCondition
 from lanyinglog.format.conditions import decode_conditions
-from lanyinglog.format.increments import Increment
 from lanyinglog.format.lineage import Era
 
 # ruff: noqa: F811 - fixtures of another module
@@ -218,22 +217,6 @@ async def test_wrong_conditions_are_errors_before_anything_is_sent(client, name)
 
 
 @pytest.mark.anyio
-async def test_a_server_without_conditions_is_sent_none(client, name, monkeypatch):
-    monkeypatch.setattr(conditions, "FEATURE", "of a later release")
-    with pytest.raises(UnsupportedVersion, match="conditions"):
-        await client.table(name).put("tea", b"1", if_seq=0)
-    with pytest.raises(UnsupportedVersion, match="conditions"):
-        await client.publish_once(name, [(name, b"1")], conditions=[Condition.last_seq(name, 0)])
-    await client.publish(name, b"order")
-    async with client.work(name, name, start="first") as jobs:
-        with pytest.raises(UnsupportedVersion, match="conditions"):
-            async with jobs.transaction(await anext(jobs)) as result:
-                result.require_row(name, "tea", seq=0)
-                result.put(name, "tea", b"1")
-    assert await client.table(name).get("tea", linearizable=True) is None
-
-
-@pytest.mark.anyio
 async def test_updates_lose_no_increment_and_a_dropped_table_is_gone(client, name):
     table = client.table(name)
 
@@ -331,11 +314,6 @@ def test_a_topics_seq_from_before_a_restore_keeps_its_era_until_it_has_met_a_con
     with pytest.raises(Conflict), conditions.explaining(stale, servers):
         raise Conflict("restored", hint="0:10")
     assert era() == 2
-
-
-def test_the_refusal_of_an_increment_by_an_earlier_release_asks_for_an_upgrade():
-    with pytest.raises(UnsupportedVersion, match="upgrade"), conditions.explaining([Increment("stock", "tea", 1)]):
-        raise BadRequest("the conditions of the batch are malformed: Condition.__new__() takes from 4 to 5 arguments")
 
 
 @pytest.mark.anyio

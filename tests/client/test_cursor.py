@@ -353,7 +353,6 @@ def test_a_log_made_anew_shares_nothing() -> None:
 def test_a_node_that_does_not_know_its_eras_yet_is_not_trusted_with_a_position() -> None:
     cursor = read_through(3)
     assert not cursor.joins(())
-    assert cursor.joins(None), "a node of an older version never tells any"
 
 
 def test_a_node_that_told_no_eras_and_pushed_nothing_leaves_nothing_to_compare() -> None:

@@ -12,12 +12,32 @@ import pytest
 import trio
 from client.loopback import QUICK, Loopback
 from support.client.scenarios import ending, go, read_all
-from support.client.scripted_nodes import LEADS, WELCOME, Handler, error, item, node, push, says, subscription
+from support.client.scripted_nodes import (
+    LEADS,
+    TOO_OLD_WELCOME,
+    WELCOME,
+    Handler,
+    error,
+    item,
+    node,
+    push,
+    says,
+    subscription,
+)
 from support.encoded_runs import encode_columns
 from support.ports import free_port
 
 import lanyinglog
-from lanyinglog.errors import BadBatch, ContinuityError, Forbidden, NotSent, Outcome, OutcomeUnknown, Unavailable
+from lanyinglog.errors import (
+    BadBatch,
+    ContinuityError,
+    Forbidden,
+    NotSent,
+    Outcome,
+    OutcomeUnknown,
+    Unavailable,
+    UnsupportedVersion,
+)
 from lanyinglog.format.batch import BatchView, decode_run, parse_batch, parse_published
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
@@ -57,6 +77,7 @@ NO_NODES: dict[str, Handler] = {
     "half a welcome, then the end": says(to_frame(WELCOME, 0)[:20], then_close=True),
     "a welcome with a flipped bit": says(flipped(lambda request: to_frame(WELCOME, 0), 30)(0)),
     "another version": says(to_frame(replace(WELCOME, version=9), 0)),
+    "too old": says(to_frame(TOO_OLD_WELCOME, 0)),
     "an unsupported version": says(error("unsupported_version"), then_close=True),
     "shutting down": says(error("shutting_down"), then_close=True),
     "no welcome but an answer": says(to_frame(Pong(), 1)),
@@ -92,6 +113,19 @@ def test_alone_it_ends_as_a_clear_error(cluster: Loopback, handler: Handler) -> 
             assert caught.value.outcome is Outcome.DEFINITE
             with pytest.raises(lanyinglog.LanyingError):
                 await read_all(client)
+
+    go("asyncio", main)
+
+
+def test_a_server_that_is_too_old_is_refused_with_advice(cluster: Loopback) -> None:
+    async def main() -> None:
+        async with lanyinglog.connect(cluster.serve(says(to_frame(TOO_OLD_WELCOME, 0))), timeout=5) as client:
+            with pytest.raises(NotSent, match="upgrade the nodes and edges first"):
+                await client.publish("t", b"1")
+            with pytest.raises(UnsupportedVersion, match="upgrade the nodes and edges first"):
+                await read_all(client)
+            with pytest.raises(UnsupportedVersion, match="upgrade the nodes and edges first"):
+                await client.table("t").get("k")
 
     go("asyncio", main)
 

@@ -13,10 +13,9 @@ import pytest
 from lanyinglog import sync
 from lanyinglog.cli.program import run
 from lanyinglog.client.network.link_quality import Link
-from lanyinglog.errors import BadRequest, BadTopic, Rewound, UnsupportedVersion
+from lanyinglog.errors import BadRequest, BadTopic, Rewound
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.lineage import Era
-from lanyinglog.wire.history import HistoryRequest
 
 
 @pytest.fixture
@@ -146,12 +145,6 @@ def test_a_user_in_many_rooms_is_counted_in_several_requests(client):
 def test_a_mistake_is_named(client, call, error, words):
     with pytest.raises(error, match=words):
         call(client)
-
-
-def test_an_older_node_is_not_asked(client, monkeypatch):
-    monkeypatch.setattr(HistoryRequest, "FEATURE", "one that no node names")
-    with pytest.raises(UnsupportedVersion, match="n1 does not support history"):
-        client.history("a", before=1)
 
 
 def test_the_commands_in_the_docs_work(cluster, client, capfd):

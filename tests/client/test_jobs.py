@@ -115,10 +115,9 @@ def test_surplus_runs_of_a_shared_group_are_released_without_being_decoded() -> 
     assert [(ack.kind, ack.start, ack.stop) for ack in acks] == [(AckKind.RELEASE, 2, 5)]
 
 
-@pytest.mark.parametrize(("wants", "stop"), [(True, 3), (None, 4)])
-def test_a_release_that_was_sent_is_final_unless_the_leader_is_older(wants: bool | None, stop: int) -> None:
+def test_a_release_that_was_sent_is_final() -> None:
     """The next leader would take the message from the worker that has started it since."""
-    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet(), wants=wants)
+    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet())
     inflight = InflightJobs(cast(Any, None))
     inflight.joined(working, 0, 0)
     run = DeliveredRun([(1, 4)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")] * 3))
@@ -126,17 +125,17 @@ def test_a_release_that_was_sent_is_final_unless_the_leader_is_older(wants: bool
     inflight.reclaimed(Reclaim(1), 0)
     assert inflight.take_settles(0)
     inflight.reclaimed(Reclaim(1), 0)
-    assert list(inflight.claims()) == [(1, stop)]
+    assert list(inflight.claims()) == [(1, 3)]
 
     inflight.joined(working, 0, 0)
     acks = [ack for settle in inflight.take_settles(0) for ack in settle.acks]
     ranges = {ack.kind: list(RangeSet((one.start, one.stop) for one in acks if one.kind is ack.kind)) for ack in acks}
-    assert ranges == {AckKind.EXTEND: [(1, 2)], AckKind.RELEASE: [(2, stop)]}
+    assert ranges == {AckKind.EXTEND: [(1, 2)], AckKind.RELEASE: [(2, 3)]}
 
 
 def test_a_job_whose_release_is_final_is_not_reported_as_begun() -> None:
     """Its redelivery would count as an attempt if the worker died."""
-    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet(), wants=True)
+    working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet())
     inflight = InflightJobs(cast(Any, None))
     inflight.joined(working, 0, 0)
     inflight.delivered(Deliver(0, (DeliveredRun([(1, 2)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")])),)), 0)
@@ -191,34 +190,6 @@ def test_a_lost_message_is_not_claimed_because_more_time_was_asked_for() -> None
     assert 7 not in inflight.claims()
 
 
-@pytest.mark.parametrize("kind", [AckKind.ACK, AckKind.FAIL, AckKind.REJECT, AckKind.RELEASE])
-@pytest.mark.parametrize("arrives", ["before it is sent", "before it is confirmed", "after it is confirmed"])
-@pytest.mark.parametrize("is_held", [False, True])
-def test_a_redelivery_that_crossed_its_outcome_starts_only_if_the_leader_extends_it(kind, arrives, is_held) -> None:
-    """Found by the fault suite (seed 1192438026), after a worker was frozen for longer than its ack timeout."""
-    inflight = InflightJobs(cast(Any, None))
-    inflight.joined(Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
-    run = encode_run("a", [OutgoingMessage(b"x")])
-
-    def redeliver_if(moment: str) -> None:
-        if moment == arrives:
-            inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 2, run),)), 0)
-        assert inflight.next_job(0) is None
-
-    inflight.delivered(Deliver(0, (DeliveredRun([(7, 8)], 7, 0, 1, run),)), 0)
-    inflight.end(inflight.next_job(0), kind)
-    redeliver_if("before it is sent")
-    [outcome] = inflight.take_settles(0)
-    redeliver_if("before it is confirmed")
-    inflight.settled(Settled(outcome.number, 0), 0)
-    redeliver_if("after it is confirmed")
-    [check] = inflight.take_settles(0)
-    assert [(one.kind, one.start) for one in (*outcome.acks, *check.acks)] == [(kind, 7), (AckKind.EXTEND, 7)]
-    inflight.settled(Settled(check.number, 0, RangeSet() if is_held else RangeSet([(7, 8)])), 0)
-    assert (inflight.next_job(0) is not None) == is_held
-    assert inflight.take_settles(0) == []
-
-
 def test_a_rejection_that_crossed_a_redelivery_is_resent_to_the_next_leader() -> None:
     inflight = InflightJobs(cast(Any, None))
     working = Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet())
@@ -232,7 +203,6 @@ def test_a_rejection_that_crossed_a_redelivery_is_resent_to_the_next_leader() ->
     [again] = inflight.take_settles(0)
     assert again.acks == (*first.acks, AckRange(AckKind.EXTEND, 7, 8))
     inflight.settled(Settled(again.number, 0, RangeSet()), 0)
-    assert inflight.next_job(0) is None  # an extension beside the rejection does not verify the redelivery
 
 
 def test_paced_acks_share_a_settle_and_do_not_hold_up_their_lane() -> None:
@@ -443,7 +413,7 @@ def test_acks_wait_only_for_quick_jobs_and_only_for_a_moment(job_s: float, fewes
 def test_only_a_slow_handler_closes_the_window_and_nothing_is_given_back(job_s: float, window: int) -> None:
     inflight, demand = InflightJobs(cast(Any, None)), Demand(credit=100)
     inflight.joined(Working(GroupSettings(("a",)).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
-    demand.joined(0, is_on=True)
+    demand.joined(0)
     run = encode_run("a", [OutgoingMessage(b"x")] * 100)
     inflight.delivered(Deliver(0, (DeliveredRun([(1, 101)], 1, 0, 1, run),)), 0)
     for _ in range(16):  # these open the window

@@ -105,7 +105,7 @@ def sizes(flights):
 )
 def test_calls_are_joined_if_they_would_fill_the_whole_window(calls, is_offered, window, expected):
     producer = Producer(is_offered=is_offered)
-    producer.admit(Source(BatchOptions(batches_in_flight=window)))
+    producer._use_small_batches(None, window)
     producer.order(calls)
     assert sizes(producer.send()) == expected
 
@@ -250,7 +250,7 @@ def test_calls_travel_in_halves_only_while_commits_are_quick(calls, commit_s, pa
 
 def queue_of(count, *, offers_joint=True, jobs=1):
     queue = TransactionQueue()
-    queue.joined(RangeSet(), offers_joint=offers_joint, unsupported=None)
+    queue.joined(RangeSet(), offers_joint=offers_joint)
     transactions = []
     for first in range(1, 1 + count * jobs, jobs):
         call = call_of([TEA.as_put(), ("t", b"")], [TEA], Attempt(first.to_bytes(16), 1))

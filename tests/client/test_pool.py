@@ -10,7 +10,7 @@ import trio
 import lanyinglog
 from lanyinglog.client.network.pool import CONNECTIONS_MAX, LINGER_S
 from lanyinglog.tasks.racing import gather
-from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_FEATURE
+from lanyinglog.wire.concurrency import SMALL_REQUESTS_MAX
 from lanyinglog.wire.replies import OperationReply
 from lanyinglog.wire.requests import OperationRequest
 
@@ -54,12 +54,11 @@ async def test_200_calls_open_few_connections_and_leave_none(call, nodes, autoju
         assert not nodes.open_streams
 
 
-async def test_a_thousand_delayed_messages_keep_to_the_limit_of_an_older_distant_leader(nodes, autojump_clock):
-    nodes.features = tuple(set(nodes.features) - {SMALL_FEATURE})
+async def test_a_thousand_delayed_messages_keep_to_the_limit_of_a_distant_leader(nodes, autojump_clock):
     nodes.round_trip_s = 0.5
     async with lanyinglog.connect(nodes.addresses[:1], timeout=10) as client:
         await gather(*[partial(CALLS["publish_later"], client)] * 1_000)
-    assert max(stream.in_flight_max for stream in nodes.streams) == SLOW_REQUESTS_MAX
+    assert max(stream.in_flight_max for stream in nodes.streams) == SMALL_REQUESTS_MAX
     assert len(nodes.streams) <= CONNECTIONS_MAX
 
 

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 from client.loopback import loopback
-from support.client.scripted_nodes import WELCOME, node
+from support.client.scripted_nodes import node
 from support.web.script_results import result_of
 from web.node import needs_node
 
 from lanyinglog import sync
-from lanyinglog.errors import Forbidden, Outcome, UnsupportedVersion
+from lanyinglog.errors import Forbidden, Outcome
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.presence import PresenceUpdate, WatchPresence
 from lanyinglog.wire.replies import Error, Unsubscribed
-from lanyinglog.wire.requests import Hello, Unsubscribe
+from lanyinglog.wire.requests import Unsubscribe
 
 
 def update(joined="", left="", *, count, settled=True):
@@ -47,10 +45,6 @@ def scripted():
     )
 
 
-def earlier_release():
-    return node({Hello: lambda *_: [to_frame(replace(WELCOME, features=("ask",)), 0)]})
-
-
 def until_forbidden(changes):
     found = []
     with pytest.raises(Forbidden):
@@ -59,15 +53,12 @@ def until_forbidden(changes):
 
 
 def test_python_gets_the_differences():
-    with loopback() as cluster:
-        with sync.connect(cluster.serve(scripted())) as client, client.presence("t") as changes:
-            assert [until_forbidden(changes) for _ in EXPECTED] == EXPECTED
-        with sync.connect(cluster.serve(earlier_release())) as client, pytest.raises(UnsupportedVersion):
-            client.presence("t").__enter__()
+    with loopback() as cluster, sync.connect(cluster.serve(scripted())) as client, client.presence("t") as changes:
+        assert [until_forbidden(changes) for _ in EXPECTED] == EXPECTED
 
 
 @needs_node
 def test_javascript_gets_the_same():
     with loopback() as cluster:
-        found = result_of(None, "presence", cluster.serve(scripted()), cluster.serve(earlier_release()))
-    assert found == [*([list(one) for one in changes] for changes in EXPECTED), "unsupported_version"]
+        found = result_of(None, "presence", cluster.serve(scripted()))
+    assert found == [[list(change) for change in changes] for changes in EXPECTED]

@@ -6,11 +6,8 @@ import anyio
 import pytest
 from support.client.scenarios import go
 from support.client.slow_connection import SlowConnection, publishing, settled
-from support.virtual_time import all_idle
 
 from lanyinglog.client.network.connection import SEND_BYTES
-from lanyinglog.client.producer.batching import BatchOptions
-from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.errors import NotSent, OutcomeUnknown
 from lanyinglog.format.results import Stored
 
@@ -25,26 +22,6 @@ def test_who_waits_for_capacity_goes_on_when_a_batch_has_left_answered_or_not(ba
             for _ in range(8):
                 await publisher.send("t", LARGE[:size])
                 conn.allowed.release()
-            await settled(lambda: len(conn.sent) == 8)
-
-    go(backend, main)
-
-
-def test_a_publisher_keeps_to_its_batches_in_flight_until_it_is_closed(backend: str) -> None:
-    async def main() -> None:
-        conn = SlowConnection(answers=False)
-        for _ in range(20):
-            conn.allowed.release()
-        async with publishing(conn) as other, anyio.create_task_group() as tasks:
-            narrow = Publisher(other._sender, tasks, BatchOptions(batch_bytes=1, batches_in_flight=3), timeout=60)
-            await narrow.__aenter__()
-            for _ in range(5):
-                await narrow.send("t", b"x")
-            await all_idle()
-            assert len(conn.sent) == 3
-            await narrow.aclose()
-            for _ in range(5):
-                await other.send("t", b"x")
             await settled(lambda: len(conn.sent) == 8)
 
     go(backend, main)

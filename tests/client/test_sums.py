@@ -14,7 +14,7 @@ ACK = Ack(seq=7, timestamp=70)
     "rows",
     [
         pytest.param([], id="trimmed"),
-        pytest.param([Row("tea", b"5", 8, 71, {})], id="the current row of an older node"),
+        pytest.param([Row("tea", b"5", 8, 71, {})], id="the row of another message"),
         pytest.param([Row("tea", b"5", 7, 99, {})], id="another put after a restore"),
     ],
 )

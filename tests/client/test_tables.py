@@ -11,11 +11,10 @@ from lanyinglog.client.given_jobs import GivenJobs
 from lanyinglog.client.network import pool
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.client.tables.watch import ScanProgress
-from lanyinglog.errors import BadRequest, Rewound, StorageFull, Trimmed, Unavailable, UnsupportedVersion
+from lanyinglog.errors import BadRequest, Rewound, StorageFull, Trimmed, Unavailable
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.tables import RowPage
 from lanyinglog.session import tables as served_tables
-from lanyinglog.wire.tables import RowsGet
 
 OLD, RESTORED = (Era(1, 1),), (Era(1, 1), Era(2, 11))
 
@@ -214,15 +213,6 @@ def test_a_put_that_the_cluster_rejects_fails_no_call_in_the_same_batch(cluster,
     monkeypatch.setattr(cluster.log, "submit", reject_full)
     go("asyncio", cluster, main)
     assert outcomes == {"publish": True, "put": False, "delete": True}
-
-
-def test_nothing_is_sent_to_a_node_that_does_not_know_tables(cluster, client, monkeypatch):
-    monkeypatch.setattr(RowsGet, "FEATURE", "one that no node names")
-    client.publish("a", b"1")
-    for call in (lambda: client.table("t").put("k", b"v"), lambda: client.table("t").get("k"), lambda: fill(client, 2)):
-        with pytest.raises(UnsupportedVersion, match="n1 does not support tables"):
-            call()
-    assert client.publish("a", b"2").seq == 2
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,6 @@ from support.memory_service import MemoryLease, MemoryLogService
 from support.virtual_time import all_idle
 
 from lanyinglog.access.tokens import new_key, sign
-from lanyinglog.client.network import pool
 from lanyinglog.errors import NotLeader
 from lanyinglog.gateway.endpoints import groups
 from lanyinglog.limits import Limits
@@ -319,14 +318,12 @@ async def waiting_workers(address, count):
         await trio.sleep(0.1)
 
 
-@pytest.mark.parametrize(("feature", "connections"), [("fetches", 1), ("one that an older leader lacks", 80)])
-async def test_long_polls_share_a_connection_to_the_leader(service, monkeypatch, feature, connections) -> None:
-    monkeypatch.setattr(pool, "SHARED_FEATURE", feature)
+async def test_long_polls_share_a_connection_to_the_leader(service) -> None:
     async with served(service) as address, trio.open_nursery() as nursery:
         await fetch(address, NEW)
         for _ in range(80):
             nursery.start_soon(fetch, address, "wait=60")
-        assert len(await waiting_workers(address, 80)) == connections
+        assert len(await waiting_workers(address, 80)) == 1
         nursery.cancel_scope.cancel()
 
 

@@ -338,22 +338,6 @@ const cases = {
     await guarded(...Array.from({ length: 256 }, (_, key) => rowIs(0, `${key}`)))
   },
 
-  /** At a server without the feature. */
-  async old() {
-    const unsupported = { code: "unsupported_version", outcome: "definite" }
-    await Promise.all([
-      client.publish(name, "1"),
-      assert.rejects(table.put("tea", "1", { ifSeq: 0 }), unsupported),
-      client.publish(name, "2"),
-      assert.rejects(client.publishOnce("a", [[name, "x"]], { conditions: [rowIs(0)] }), unsupported),
-    ])
-    const [jobs, job] = await firstJob(name)
-    const make = (result) => [result.requireRow(name, "tea", 0), result.publish(name, "x")]
-    assert.deepEqual([await jobs.transaction(job, make), job.ended], [null, true])
-    assert.deepEqual((await read(name))[0], ["1", "2", "order"])
-    assert.deepEqual(new Set(sent.map((batch) => batch.flags)), new Set([0]))
-  },
-
   /** A message to `new.era` begins one at seq 2. The server notes the eras of conditions, and refuses each batch. */
   async restore() {
     const other = await connect(server)

@@ -95,7 +95,14 @@ const cases = {
     const [ca, cert, key] = files.map((file) => readFileSync(file))
     return ending((await open(server, { tls: { ca, cert, key }, timeout: 5 })).subscribe("t").next())
   },
-  cancelled: async () => ending((await open(servers)).cancel({ id: 1, due: 1 })),
+  cancelled: async () => ending((await open(servers)).ask("delay_cancel", { id: 1, due: 1 })),
+  /** How a write, a subscription and a read end. */
+  "too old": async () => {
+    const client = await open(servers, { timeout: 5 })
+    const calls = [client.publish("t", "x"), client.subscribe("t").next(), client.table("t").get("k")]
+    return Promise.all(calls.map((call) => call.catch(({ code, outcome, message }) => [code, outcome, message])))
+  },
+  published: async () => ending((await open(servers)).publish("t", "x")),
   /** The first node does not lead, the second one does not answer, and the third one has a full disk. */
   later: async () =>
     Promise.all(
@@ -211,7 +218,7 @@ const cases = {
     const { value: job } = await (await open(servers)).work("g", "t").next()
     await job.run(() => after(2))
   },
-  /** The changes before each `forbidden`, and the error at a node of an earlier release. */
+  /** The changes before each `forbidden`. */
   presence: async () => {
     const changes = (await open(servers[0])).presence("t")
     const found = [[]]
@@ -220,8 +227,7 @@ const cases = {
         ({ value: { user, online, count } }) => found.at(-1).push([user, online, count]),
         (error) => found.push(error.code === "forbidden" ? [] : error.code),
       )
-    const earlier = (await open(servers[1])).presence("t")
-    return [...found.slice(0, -1), await earlier.next().catch((error) => error.code)]
+    return found.slice(0, -1)
   },
   takeover: async () => {
     const client = await open(servers, { timeout: 3 })

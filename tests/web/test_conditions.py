@@ -1,8 +1,6 @@
-"""The JavaScript client's conditions at an older server, and across a restore. `test_cluster` has the other cases."""
+"""The JavaScript client's conditions across a restore. `test_cluster` has the other cases."""
 
 from __future__ import annotations
-
-from functools import partial
 
 import pytest
 import trio
@@ -14,8 +12,6 @@ from lanyinglog.errors import Conflict
 from lanyinglog.format.batch import BatchView
 from lanyinglog.format.conditions import decode_conditions
 from lanyinglog.format.lineage import Era
-from lanyinglog.session.handlers import greeting
-from lanyinglog.wire.replies import Welcome
 
 pytestmark = [needs_node, pytest.mark.trio]
 
@@ -29,11 +25,6 @@ async def run_case(name: str, service: MemoryLogService) -> None:
             finally:
                 program.kill()
     assert output == "done\n"
-
-
-async def test_a_server_without_conditions_is_sent_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(greeting, "Welcome", partial(Welcome, features=("ask", "groups", "tables")))
-    await run_case("old", MemoryLogService())
 
 
 class RestoredLog(MemoryLogService):

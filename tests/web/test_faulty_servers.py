@@ -12,7 +12,18 @@ import pytest
 import trio
 from client.loopback import loopback
 from support.certificates import Authority
-from support.client.scripted_nodes import LEADS, WELCOME, Reply, error, item, node, push, says, subscription
+from support.client.scripted_nodes import (
+    LEADS,
+    TOO_OLD_WELCOME,
+    WELCOME,
+    Reply,
+    error,
+    item,
+    node,
+    push,
+    says,
+    subscription,
+)
 from support.encoded_runs import encode_columns
 from support.web.script_results import result_of
 from web.node import needs_node
@@ -144,6 +155,18 @@ def test_a_cancellation_without_an_answer_does_not_say_that_the_message_came(clo
         return [to_frame(OperationReply({"found": False}), request)]
 
     assert result_of(clock, "cancelled", clock.serve(node({OperationRequest: answer}))) == "unavailable unknown"
+
+
+def test_a_server_that_is_too_old_is_refused_with_advice(clock: VirtualClock) -> None:
+    old = clock.serve(says(to_frame(TOO_OLD_WELCOME, 0)))
+    advice = f"{old}: the server is too old for this client: upgrade the nodes and edges first"
+    assert result_of(clock, "too old", old) == [["unsupported_version", "definite", advice]] * 3
+
+
+def test_a_server_that_is_too_old_costs_nothing_but_itself() -> None:
+    with loopback() as cluster:
+        old = cluster.serve(says(to_frame(TOO_OLD_WELCOME, 0)))
+        assert result_of(None, "published", old, *cluster.servers) == "done"
 
 
 def test_whoever_publishes_later_is_told_whether_that_may_be_stored(clock: VirtualClock) -> None:

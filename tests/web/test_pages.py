@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 
 import pytest
 from client.loopback import loopback
@@ -33,9 +32,8 @@ class Site:
     def __init__(self, clock):
         self.clock = clock
         self.requests = []
-        welcome = replace(WELCOME, features=("tables", "history", "presence"))
         replies = {
-            Hello: welcome,
+            Hello: WELCOME,
             Publish: Acked(1, 1, 0),
             RowsScan: RowsReply([], 0),
             CountRequest: CountReply((0,), 0),

@@ -369,9 +369,9 @@ class NotedDemand(Demand):
         self._life = Noted.lives[-1]
         self._life.note("demand", credit)
 
-    def joined(self, now, *, is_on):
-        super().joined(now, is_on=is_on)
-        self._life.note("tell_demand", "joined", now, is_on)
+    def joined(self, now):
+        super().joined(now)
+        self._life.note("tell_demand", "joined", now)
 
     def delivered(self, messages, now):
         super().delivered(messages, now)
@@ -424,11 +424,9 @@ def test_both_go_on_with_a_lane_after_a_job_that_the_program_forgot() -> None:
     confirm_settle(80)
     assert forgotten.lost
     inflight.delivered(Deliver(81_000, (DeliveredRun([(7, 8)], 7, 0, 2, run),)), 81)
-    confirm_settle(81)
     assert inflight.next_job(81) is not None
     inflight.end(forgotten, AckKind.ACK)
     inflight.delivered(Deliver(81_000, (DeliveredRun([(8, 9)], 8, 0, 2, run),)), 81)
-    confirm_settle(81)
     assert inflight.next_job(81) is None
     replay(Noted.lives)
 

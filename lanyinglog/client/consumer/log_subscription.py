@@ -46,7 +46,6 @@ from lanyinglog.net.address import Address
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error, Push, Subscribed
 from lanyinglog.wire.requests import Origin, Subscribe
-from lanyinglog.wire.tables import RowsScan
 
 CLOSED = "the subscription is closed: to resume, start another at its next_seq or place"
 
@@ -251,11 +250,9 @@ class LogSubscription:
         conn = slot.conn
         if self._check_routes is not None:
             self._check_routes()
-        if not self._cursor.joins(conn.welcome.lineage):
+        if not self._cursor.joins(conn.welcome.lineage or ()):
             raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
         cursor = self._cursor
-        if cursor.key_prefix is not None and RowsScan.FEATURE not in conn.welcome.features:
-            raise ConnectionLost(f"{conn.address} does not support tables")
         self._push_bytes = FRAME_BYTES if conn.link.wants_small_frames else None
         message = Subscribe(
             cursor.filters,

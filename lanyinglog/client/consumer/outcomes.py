@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from lanyinglog.client.consumer.job import ACK, Job
-from lanyinglog.client.consumer.rejoining import SENT_OUTCOMES, SENT_TO_OLDER_LEADER, JobClaim
+from lanyinglog.client.consumer.rejoining import SENT_OUTCOMES, JobClaim
 from lanyinglog.format.ranges import Range, RangeSet
-from lanyinglog.wire.groups import WEAK_CLAIMS_MAX, AckKind, AckRange, Settle, Working
+from lanyinglog.wire.groups import WEAK_CLAIMS_MAX, AckKind, AckRange, Settle
 
 
 class Outcomes:
@@ -28,7 +28,6 @@ class Outcomes:
         self._acked_sent: dict[int, Job] = {}
         self._failed_sent: list[Job] = []
         self._number = 0
-        self._claims = SENT_OUTCOMES
 
     def add(self, job: Job, kind: AckKind, reason: str, delay_ms: int | None) -> None:
         self.count += 1
@@ -72,11 +71,7 @@ class Outcomes:
             self._count_confirmed, self._acked_sent, self._failed_sent = self._count_sent, {}, []
         return not self.sent
 
-    def joined(self, working: Working) -> None:
-        self._resend(working.lost)  # first, because it must agree with what was claimed
-        self._claims = SENT_OUTCOMES if working.wants else SENT_TO_OLDER_LEADER
-
-    def _resend(self, lost: RangeSet) -> None:
+    def resend(self, lost: RangeSet) -> None:
         """Takes the round in flight back, except for ``lost`` messages. A new leader may not know it."""
         again = [ack for ack in self._claimed_acks() if ack.kind is not ACK] + self.others
         self.others = [
@@ -94,11 +89,11 @@ class Outcomes:
 
     def weak_claims(self) -> dict[int, int | None]:
         """The delay of each failure whose retry another worker may have, by seq."""
-        weak = [ack for ack in self._claimed_acks() if self._claims[ack.kind] is JobClaim.WEAK]
+        weak = [ack for ack in self._claimed_acks() if SENT_OUTCOMES[ack.kind] is JobClaim.WEAK]
         return {ack.start: ack.delay_ms for ack in weak[:WEAK_CLAIMS_MAX]}
 
     def _claimed_acks(self) -> list[AckRange]:
-        return [ack for settle in self.sent for ack in settle.acks if self._claims[ack.kind] is not JobClaim.NONE]
+        return [ack for settle in self.sent for ack in settle.acks if SENT_OUTCOMES[ack.kind] is not JobClaim.NONE]
 
     @property
     def all_confirmed(self) -> bool:

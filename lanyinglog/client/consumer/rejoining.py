@@ -13,11 +13,10 @@ did not claim. A new leader, whose state is only what was committed, grants a me
 | failed | claims it weakly, and resends that | counts it once | counts it, unless a failure is recorded |
 | released | forgets it | takes it back | delivers it after the claims |
 
-Another worker may already run a released job, so its release is final. A leader up to 0.7.0 needs it again, because it
-does not take back a message whose transaction is in flight.
+Another worker may already run a released job, so its release is final.
 
 If a failure is recorded, another worker may run the retry, so a weak claim (`Work.failed`) is lost. If nobody claims
-that retry, it gets the delay of this failure, which may be a later one. A leader up to 0.8.0 knows no weak claims.
+that retry, it gets the delay of this failure, which may be a later one.
 """
 
 from __future__ import annotations
@@ -42,5 +41,3 @@ SENT_OUTCOMES: Mapping[AckKind, JobClaim] = {
     AckKind.EXTEND: JobClaim.NONE,  # its job is claimed as prefetched or begun, unless it is lost
 }
 """The claim for each outcome that was sent and is not confirmed. An outcome with a claim is sent again."""
-SENT_TO_OLDER_LEADER: Mapping[AckKind, JobClaim] = {**SENT_OUTCOMES, AckKind.RELEASE: JobClaim.FULL}
-"""`SENT_OUTCOMES` for what was sent to a leader without `Working.wants`: releases are claimed too."""

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 
 from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.acks import stored_part
-from lanyinglog.client.shared_errors import copy_of
 from lanyinglog.client.transaction import NO_PRODUCER, PendingTransaction
 from lanyinglog.errors import (
     BadBatch,
@@ -23,7 +22,7 @@ from lanyinglog.errors import (
     UnsupportedVersion,
     UnverifiableCondition,
 )
-from lanyinglog.format.batch import count_of, encode_batch, has_conditions
+from lanyinglog.format.batch import count_of, encode_batch
 from lanyinglog.format.conditions import Attempt
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Stored
@@ -41,7 +40,6 @@ class TransactionQueue:
         self._sent: dict[int, Sequence[PendingTransaction]] = {}  # by request id, even if their callers have left
         self._joiner = joint.Joiner()
         self._joint_attempt: Attempt | None = None
-        self._unsupported: UnsupportedVersion | None = None
 
     def add(self, txn: PendingTransaction) -> None:
         self._open[txn] = None
@@ -58,10 +56,9 @@ class TransactionQueue:
         self._open = dict.fromkeys(self._open)
         self._sent.clear()
 
-    def joined(self, lost: RangeSet, *, offers_joint: bool, unsupported: UnsupportedVersion | None) -> None:
-        """Notes that the worker has joined its group. ``unsupported`` is the error for conditions, if there is one."""
+    def joined(self, lost: RangeSet, *, offers_joint: bool) -> None:
+        """Notes that the worker has joined its group."""
         self._joiner.is_offered = offers_joint
-        self._unsupported = unsupported
         for txn in self._open:
             # A transaction with a lost seq is not sent again: in a restored log, another message may have that seq.
             seqs = [seq for seq in txn.seqs if seq in lost]
@@ -96,8 +93,6 @@ class TransactionQueue:
                 continue
             if txn.is_lost:
                 txn.end(Lost("a job of the transaction is no longer assigned to this worker"))
-            elif self._unsupported is not None and has_conditions(txn.batch):
-                txn.end(copy_of(self._unsupported))
             else:
                 waiting.append(txn)
         return waiting
@@ -149,8 +144,7 @@ class TransactionQueue:
         if isinstance(error, BadBatch) and txn.refusals < REFUSALS_MAX:
             txn.refusals += 1  # the batch was intact when it was sent
             return True
-        lacks_conditions = isinstance(error, UnsupportedVersion) and has_conditions(txn.batch)
-        if isinstance(error, Lost | BadRequest | Conflict | UnverifiableCondition) or lacks_conditions:
+        if isinstance(error, Lost | BadRequest | Conflict | UnverifiableCondition | UnsupportedVersion):
             self._joiner.note_refused()
             txn.end(error)
             return True

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 import anyio
 
-from lanyinglog.client import conditions
 from lanyinglog.client.consumer.demand import Demand
 from lanyinglog.client.consumer.free_slots import FreeSlots
 from lanyinglog.client.consumer.inflight import InflightJobs
@@ -259,10 +258,9 @@ class WorkerConnection:
             raise ConnectionLost(f"{conn.address} answered a worker with {reply.NAME}")
         self._era, self.revision = reply.era, reply.number
         self.protocol.joined(reply, asked_at, self._now())
-        self._warn_of_unasked_topics(reply.options.get("filters", ()))
-        offers_joint = bool(reply.joint) and conn.welcome.joint and not conn.link.wants_small_frames
-        unsupported = conditions.unsupported(conn.welcome)
-        self._transactions.joined(reply.lost, offers_joint=offers_joint, unsupported=unsupported)
+        self._warn_of_unasked_topics(reply.options["filters"])
+        offers_joint = conn.welcome.joint and not conn.link.wants_small_frames
+        self._transactions.joined(reply.lost, offers_joint=offers_joint)
         self._backoff.reset()
         self._join_limits.reset()
         self.servers.note_served(Need.LEADER)

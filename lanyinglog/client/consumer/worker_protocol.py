@@ -39,7 +39,7 @@ class WorkerProtocol:
     def joined(self, working: Working, asked_at: float, now: float) -> None:
         """Handles the reply to a join request that was sent at ``asked_at``."""
         self._inflight.joined(working, asked_at, now)
-        self._demand.joined(now, is_on=bool(working.wants))
+        self._demand.joined(now)
         self.has_unsubscribed = False
 
     def receive(self, frame: LeaderFrame, free_slots: int, now: float) -> None:

@@ -154,9 +154,9 @@ class NodeConnection:
 
         The connection tells ``link`` what it learns. `net.dialler.dial` explains ``waits_for_dns``.
 
-        Raises `ConnectionLost` if a step fails or exceeds ``timing.connect_s``, and `UnsupportedVersion` if client and
-        node share no protocol version. With ``on_overdue``, a step that exceeds its time reports that there
-        instead, and goes on for ``timing.stall_s``.
+        Raises `ConnectionLost` if a step fails or exceeds ``timing.connect_s``, and `UnsupportedVersion` if the node is
+        too old, or shares no protocol version with the client. With ``on_overdue``, a step that exceeds its time
+        reports that there instead, and goes on for ``timing.stall_s``.
         """
         stream = await _open_stream(address, timing, waits_for_dns, on_overdue)
         socket = None

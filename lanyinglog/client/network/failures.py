@@ -34,7 +34,7 @@ class FailureKind(StrEnum):
     FULL = "full"
     """The node has reached its limit of connections, ``connections_max``."""
     INCOMPATIBLE = "incompatible"
-    """The node does not support the client's protocol version, or a feature that the request needs."""
+    """The node is too old for the client, or does not support its protocol version."""
     OTHER_CLUSTER = "other_cluster"
     """The node belongs to another cluster than the one that the client has used."""
     DIVERGED = "diverged"

@@ -19,7 +19,7 @@ from lanyinglog.client.network.watcher import WatchedServers, Watcher
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.connection import Received
-from lanyinglog.wire.fetch import SHARED_FEATURE, Fetch
+from lanyinglog.wire.fetch import Fetch
 from lanyinglog.wire.replies import Error
 from lanyinglog.wire.requests import Unsubscribe
 
@@ -134,7 +134,7 @@ class Multiplexer:
         gets.
         """
         is_at_node = self._asked.pop(request, None) is not None
-        if is_at_node and SHARED_FEATURE in self.welcome.features:
+        if is_at_node:
             self.send(Unsubscribe(), request)
 
     async def within(self, problem: str, seconds: float, step: Callable[[], Awaitable[T]]) -> T:

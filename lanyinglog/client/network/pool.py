@@ -29,8 +29,8 @@ from lanyinglog.client.network.watcher import WatchedServers
 from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
-from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_BYTES_MAX, SMALL_FEATURE, SMALL_REQUESTS_MAX, is_small
-from lanyinglog.wire.fetch import SHARED_FEATURE, Fetch, Finish
+from lanyinglog.wire.concurrency import SLOW_REQUESTS_MAX, SMALL_BYTES_MAX, SMALL_REQUESTS_MAX, is_small
+from lanyinglog.wire.fetch import Fetch, Finish
 from lanyinglog.wire.replies import Welcome
 from lanyinglog.wire.requests import Delay, Ping, Publish
 
@@ -89,14 +89,14 @@ class Traffic(Enum):
             return PUBLISHES_MAX
         if self is Traffic.FETCHES:
             return math.inf if self.allows_leaving(welcome) else 1
-        if self is Traffic.SMALL_REQUESTS and SMALL_FEATURE in welcome.features:
+        if self is Traffic.SMALL_REQUESTS:
             return SMALL_REQUESTS_MAX
         return SLOW_REQUESTS_MAX
 
     def allows_leaving(self, welcome: Welcome) -> bool:
         """Whether a caller can leave without its reply. Otherwise only closing the connection ends the node's work."""
-        if self is Traffic.FETCHES:  # an older leader can't cancel a single fetch, and an edge may relay to one
-            return SHARED_FEATURE in welcome.features and not welcome.edge
+        if self is Traffic.FETCHES:  # an edge relays them on a connection without room for all of a web port's
+            return not welcome.edge
         return self.is_publishing
 
 

@@ -62,7 +62,7 @@ class Pipeline:
     def _use_limits(self, limits: ConnectionLimits) -> None:
         batch_bytes_max = min(limits.batch_bytes_max, limits.frame_bytes_max - HEAD_BYTES_MAX)
         self._accumulator.limits = replace(limits, batch_bytes_max=batch_bytes_max)
-        self.size_window()
+        self._size_window()
 
     def _use_small_batches(self, bytes_max: int | None, window: int = WINDOW) -> None:
         """Limits the batches that are made from here on. None lifts the limit."""
@@ -71,16 +71,10 @@ class Pipeline:
             None if bytes_max is None else replace(limits, batch_bytes_max=min(bytes_max, limits.batch_bytes_max))
         )
         self._link_window = window
-        self.size_window()
+        self._size_window()
 
-    def size_window(self) -> None:
-        windows = self.router.windows.values()
-        self._sequencer.window_max = min(self._link_window, self._accumulator.limits.producer_window, *windows)
-
-    def admit(self, source: Source) -> None:
-        """Applies a source's ``batches_in_flight`` until that source is refused."""
-        if source.options.batches_in_flight < WINDOW:
-            self.router.admit(source, source.options.batches_in_flight)
+    def _size_window(self) -> None:
+        self._sequencer.window_max = min(self._link_window, self._accumulator.limits.producer_window)
 
     def _queue(self, call: PublishCall) -> bool:
         """Appends a call, even to a full buffer. Thread-safe. Returns True if a batch has become ready, or due
@@ -131,8 +125,6 @@ class Pipeline:
         Those that can't have been stored are dropped. Returns how many may be stored, and how many were dropped.
         """
         dropped = self._accumulator.refuse(source, refusal)
-        self.router.windows.pop(source, None)
-        self.size_window()
 
         def rest_of(batch: Batch) -> Batch | None:
             dropped.extend(segment for segment in batch.segments if segment.source is source)

@@ -111,7 +111,6 @@ class Publisher(Source, AsyncWithOnly):
             self._tasks.start_soon(self._watch_progress)
         except RuntimeError:  # the client's task group has ended
             await raise_closed(NotSent)
-        self._sender.admit(self)
         self.refusal = None
         return self
 

@@ -22,7 +22,6 @@ from typing import Self
 import anyio
 import anyio.lowlevel
 
-from lanyinglog.client import conditions
 from lanyinglog.client.eventloop import FOREIGN, LoopOwner, clock, events
 from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import SEND_BYTES, NodeConnection
@@ -38,13 +37,12 @@ from lanyinglog.client.producer.malloc_tuning import keep_freed_memory
 from lanyinglog.client.producer.overlap import JointOverlap
 from lanyinglog.client.producer.pipeline import Pipeline
 from lanyinglog.client.producer.sequencer import JOINT_BATCHES_MIN, Advice
-from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, UnsupportedVersion, WrongLog
+from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, WrongLog
 from lanyinglog.format.results import Stored
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.connection import Received
-from lanyinglog.wire.replies import Acked, Error, Welcome
+from lanyinglog.wire.replies import Acked, Error
 from lanyinglog.wire.requests import Publish
-from lanyinglog.wire.tables import RowsGet
 
 DRAIN_S = 0.1
 """How long to wait for outstanding replies after `NotLeader`, so that fewer outcomes are unknown."""
@@ -329,7 +327,7 @@ class Sender(Pipeline):
     def _check_eras(self, conn: NodeConnection) -> None:
         """Checks the node's eras (`Sequencer.joins`), and calls ``on_rewind`` if acknowledged messages are lost."""
         try:
-            if not self._sequencer.joins(conn.welcome.lineage):
+            if not self._sequencer.joins(conn.welcome.lineage or ()):
                 raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
         except Rewound as rewound:
             self._on_rewind(rewound)
@@ -395,10 +393,6 @@ class Sender(Pipeline):
             self._sequencer.renew_id()
         self._watcher.expect_reply()
         flight = self._next_flight()
-        while flight is not None and (refusal := _unsupported(flight.batch, conn.welcome)) is not None:
-            self._sequencer.failed(flight, refusal, refusal.outcome)
-            self.deliver()
-            flight = self._next_flight()
         if flight is None:
             return None
         if not reply_due:
@@ -480,13 +474,6 @@ class Sender(Pipeline):
             await anyio.sleep(max(stall_s - waited_s, stall_s / 100))
             waited_s = self._now() - max(self._replied_at, self._reply_due_since) if self._sequencer.awaits_reply else 0
         raise ConnectionLost(f"{conn.address} acknowledged nothing for {stall_s:g} s", FailureKind.TIMEOUT)
-
-
-def _unsupported(batch: Batch, welcome: Welcome) -> UnsupportedVersion | None:
-    # An older leader might store a put as an ordinary message, and acknowledge it.
-    if RowsGet.FEATURE not in welcome.features and batch.changes_tables():
-        return UnsupportedVersion(f"{welcome.node} does not support tables: upgrade all nodes")
-    return conditions.unsupported(welcome) if batch.conditions() else None
 
 
 def _warn(rewound: Rewound) -> None:

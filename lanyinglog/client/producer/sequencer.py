@@ -56,7 +56,6 @@ from lanyinglog.errors import (
     ShuttingDown,
     StorageFull,
     TooManyTopics,
-    UnsupportedVersion,
     UnverifiableCondition,
     WrongLog,
 )
@@ -71,8 +70,6 @@ JOINT_BATCHES_MIN = WINDOW
 at least as much."""
 _PARTIAL_ERRORS = BadBatch | BadTopic | Forbidden | TooManyTopics
 """Errors that may concern only some of a batch's messages. The others can be stored without them."""
-_TABLE_ERRORS = StorageFull | UnsupportedVersion
-"""Errors that are partial if the batch changes tables, which have their own size limit, and which older nodes lack."""
 
 
 class Advice(Enum):
@@ -447,20 +444,18 @@ class Sequencer(Generic[B]):
         """Whether ``error`` may concern only some messages of ``batch``."""
         if isinstance(error, _PARTIAL_ERRORS):
             return True
-        return isinstance(error, _TABLE_ERRORS) and self._changes_tables(batch)
+        return isinstance(error, StorageFull) and self._changes_tables(batch)  # tables have their own size limit
 
-    def joins(self, lineage: Lineage | None) -> bool:
+    def joins(self, lineage: Lineage) -> bool:
         """Checks the next node's eras. Returns False if that node lags too far to tell, so another must be tried.
 
         Raises `Rewound`, once, if its log lacks acknowledged messages. Publishing continues.
 
         A log that shares only a prefix with the previous one was restored from a backup. It may hold the batches sent,
         or lack even acknowledged ones. So batch numbers are kept, and the id changes only if the log lacks their
-        predecessors. ``lineage`` is None for a node of an older release.
+        predecessors.
         """
-        shared: int | None = SEQ_MAX  # the last seq that both logs have in common
-        if lineage is not None:
-            shared = shared_with(self._lineage, lineage)
+        shared = shared_with(self._lineage, lineage)  # the last seq that both logs have in common
         if shared is None:
             return False
         self._lineage = lineage or self._lineage or ()

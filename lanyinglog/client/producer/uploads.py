@@ -97,8 +97,7 @@ class PacedUploads:
         return self._now() - began_at
 
     def needs_parts(self, publish: Publish) -> bool:
-        is_large = len(publish.batch) > 2 * FRAME_BYTES and self._conn.link.wants_small_frames
-        return is_large and PublishPart.FEATURE in self._conn.welcome.features
+        return len(publish.batch) > 2 * FRAME_BYTES and self._conn.link.wants_small_frames
 
     async def send_in_parts(self, publish: Publish, request: int) -> None:
         """Sends what the node lacks of ``publish``. The last part has the id ``request``, and gets its reply."""

@@ -40,7 +40,7 @@ async def audiences_by_user(
             found[user] = {row.key.partition(".")[2] async for row in index.scan(f"{key}.")}
         if (changed := await _changed_after(client, seq)) is None:
             return None
-    except LanyingError:  # the node is of an earlier release or has no leader, or the key lacks a right
+    except LanyingError:  # the node has no leader, or the key lacks a right
         return None
     for audience, _, member in (changed_key.partition(".") for changed_key in changed):
         if member in keys:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from lanyinglog.client.warning_sink import warn
-from lanyinglog.errors import BadRequest, UnsupportedVersion
+from lanyinglog.errors import BadRequest
 
 Ask = Callable[..., Awaitable[dict[str, Any]]]
 
@@ -25,5 +25,5 @@ async def cancel_scheduled(ask: Ask, user: str) -> None:
                 )
             else:
                 await ask("delayed_cancel", id=row["id"])
-    except (BadRequest, UnsupportedVersion) as error:
+    except BadRequest as error:
         warn(f"any delayed notifications of a forgotten user are still sent: {error.message:.200}", once=True)

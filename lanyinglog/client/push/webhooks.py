@@ -28,7 +28,6 @@ from lanyinglog.errors import (
     Unavailable,
     UnknownGroup,
     UnknownLog,
-    UnsupportedVersion,
 )
 from lanyinglog.format import tables
 from lanyinglog.format.groups import backoff_ms
@@ -286,7 +285,7 @@ class Webhooks:
                     await self._client.log(log).set_group(group_of(name), ack_timeout=_ack_timeout_s(request_timeout))
         await self._client.publish_batch([*changes, _retried(new), webhook_event("changed", name)])
         if new.url != old.url or headers is not None or request_timeout is not None:
-            with suppress(UnsupportedVersion, Unavailable):  # the change is made, and they keep their schedule
+            with suppress(Unavailable):  # the change is made, and they keep their schedule
                 await self._retry_groups(name)
 
     async def retry(self, name: str) -> int:

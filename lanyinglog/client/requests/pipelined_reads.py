@@ -93,10 +93,8 @@ class _Request(Generic[Asked, Result]):
 
 
 class PipelinedReads(ABC, Generic[Asked, Result]):
-    """Reads from the log of ``servers``, which must know ``FRAME``. Its task runs in ``tasks``."""
+    """Reads from the log of ``servers``. Its task runs in ``tasks``."""
 
-    FRAME: ClassVar[type[WireMessage]]
-    SUBJECT: ClassVar[str]
     FAILS_FAST_WITHOUT: ClassVar = Need.ANY_NODE
 
     def __init__(self, servers: Servers, tasks: TaskGroup) -> None:
@@ -253,10 +251,6 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
 
     async def _serve(self, conn: NodeConnection) -> None:
         """Uses one connection until it ends, and raises the reason."""
-        if self.FRAME.FEATURE not in conn.welcome.features:
-            raise UnsupportedVersion(
-                f"{conn.welcome.node} does not support {self.SUBJECT}: upgrade all nodes and edges"
-            )
         await self._servers.learn_members_later(conn)
         shared = self._shared = Multiplexer(self._servers, conn, Need.ANY_NODE)
         try:
@@ -280,7 +274,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
 
     def _submit(self, shared: Multiplexer, reads: Sequence[PendingRead[Asked, Result]]) -> None:
         conn = shared.conn
-        seen = self._servers.seen.min_seq(conn.welcome.lineage)
+        seen = self._servers.seen.min_seq(conn.welcome.lineage or ())
         if seen is None:
             raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
         for read in reads:
@@ -320,7 +314,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
             return  # `_serve` sends the reads to the next node
         sent = self._sent[request]
         if isinstance(reply, Error):
-            seen = self._servers.seen.min_seq(conn.welcome.lineage)
+            seen = self._servers.seen.min_seq(conn.welcome.lineage or ())
             if reply.code == NoLeader.code and seen is not None and sent.asked.min_seq > seen:
                 sent.is_ahead = True
                 self._servers.record(conn.address, refusal_by(conn.address, reply.exception()))

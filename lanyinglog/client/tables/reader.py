@@ -41,7 +41,6 @@ _NO_GROUP: tuple[list[PendingRows], int] = [], 0
 class RowReader(PipelinedReads[RowsGet | RowsScan, ReadResult]):
     """Reads pages of rows."""
 
-    FRAME, SUBJECT = RowsGet, "tables"
     _rows_max: int | None = None  # for a scan on a slow link, once this connection has sent one there
 
     async def _serve(self, conn: NodeConnection) -> None:

@@ -26,7 +26,7 @@ async def read_sum(read: Callable[[RowsGet], Awaitable[RowPage]], table: str, ke
         raise SumUnknown(f"{unknown}: {error.message}") from error
     for row in page.rows:
         number = number_in(row.value)
-        # A node of 0.7.0 answers with the current row, and a restore gives the seq to another message.
+        # A restore may have given the seq to another message.
         if number is not None and (row.seq, row.timestamp) == (ack.seq, ack.timestamp):
             return number
-    raise SumUnknown(f"{unknown}: the log no longer has its message, or the node needs an upgrade")
+    raise SumUnknown(f"{unknown}: the log no longer has its message")

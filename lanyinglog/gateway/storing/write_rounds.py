@@ -22,7 +22,6 @@ from functools import cached_property, partial
 import structlog
 import trio
 
-from lanyinglog.client.conditions import unsupported
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.pool import Traffic
 from lanyinglog.client.producer.batching import PublishCall, encode
@@ -202,8 +201,8 @@ class WriteRounds:
             return
         conn = servers.calls_to_leader.connection_for(Traffic.PUBLISHES, may_be_frozen=True)
         suits_link = submission.size <= SHARED_BYTES_MAX and not servers.link.wants_small_frames
-        if conn is None or not suits_link or unsupported(conn.welcome):
-            submission.settle(_SKIPPED)  # the client library connects, and knows slow links and old leaders
+        if conn is None or not suits_link:
+            submission.settle(_SKIPPED)  # the client library connects, and knows slow links
             return
         round.lineage = conn.welcome.lineage
         publish = Publish(self._encoded(submission, servers.log), servers.log)

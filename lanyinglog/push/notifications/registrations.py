@@ -61,11 +61,7 @@ def registration_batch(
         replaces=replaces and replaces.id,
     )
     puts = owner_puts(provider, token, user, is_given=is_given)
-    if replaces is None:
-        return Registration(device, secret), (*puts, register)
-    # For a pusher of an earlier release, which ignores ``replaces``.
-    removal = command(CommandType.UNREGISTER, user, device=replaces.id, registered=replaces.registered)
-    return Registration(device, secret), (*puts, register, removal)
+    return Registration(device, secret), (*puts, register)
 
 
 def if_known(check: Callable[[str], str], value: str | None, warn: Callable[[str], None]) -> str | None:

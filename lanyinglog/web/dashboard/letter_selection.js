@@ -17,7 +17,6 @@ export async function findLetters(of, filter, signal) {
   let after = 0
   for (let pages = 0; pages < SEARCH_PAGES_MAX; pages++) {
     const page = await operate(of, "letters_search", { ...filter, after }, READ_TIMEOUT_MS)
-    if (page.detail?.includes("has no operation")) return { detail: t`upgrade the nodes to group and filter dead letters here` }
     if (page.detail) return page
     seqs.push(...page.seqs)
     for (const { pattern, letters } of page.patterns) counts.set(pattern, (counts.get(pattern) ?? 0) + letters)

@@ -76,7 +76,7 @@ async function readEvents(reader, mine) {
   }
 }
 
-/** Skips an oversized message from an earlier release, whose event would freeze the page. */
+/** Skips an oversized message, which an old log may hold. Its event would freeze the page. */
 function skipOversized(event) {
   lastEventId = /^id: (.*)/m.exec(event)[1]
   after = seqOf(lastEventId)

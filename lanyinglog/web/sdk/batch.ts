@@ -141,13 +141,11 @@ export function encodeRuns(drafts: Draft[]): Uint8Array[] {
     while (to < drafts.length && drafts[to].topic === drafts[from].topic) to++
     runs.push(encodeRun(drafts.slice(from, to)))
   }
-  // Older releases sent text without a content type, and what fitted into a batch then must still fit.
+  // The content type of text is optional, so it must not be the reason that a batch is refused.
   const isTooLarge = runs.reduce((size, run) => size + run.length, BATCH_HEAD_BYTES) > BATCH_BYTES_MAX
   if (!isTooLarge || drafts.every((draft) => draft.untyped === undefined)) return runs
   return encodeRuns(drafts.map((draft) => ({ ...draft, headers: leastHeaders(draft), untyped: undefined })))
 }
-
-export const hasConditions = (batch: Uint8Array) => !!(batch[1] & HAS_CONDITIONS)
 
 export function encodeBatch(
   producer: Uint8Array,

@@ -346,7 +346,7 @@ export class Client {
 
   /**
    * Schedules one message for publication after `delay` seconds, or `at` a given time. It is published exactly once,
-   * despite failures. `cancel` withdraws it. One client's messages with the same `at` keep call order.
+   * despite failures. `cancelDelayed` withdraws it. One client's messages with the same `at` keep call order.
    */
   async publishLater(
     topic: string,
@@ -367,13 +367,6 @@ export class Client {
     const header = { id, due: at ? at.getTime() * 1e6 : null, delay: at ? null : Math.floor(delay! * 1e9) }
     const [log, { timestamp }] = await this._logs.askFor(topic, Kind.delay, header, timeout ?? this._timeout, [batch])
     return { id, due: timestamp, ...(log !== MAIN && { log }) }
-  }
-  /**
-   * Cancels a message scheduled by `publishLater`. Returns false if it is already published or cancelled. Throws
-   * `unavailable` if the leader was lost during the call; the message may then have been cancelled.
-   */
-  async cancel({ id, due, log = MAIN }: Later): Promise<boolean> {
-    return (await this._askIn(log, "delay_cancel", { id, due })).found as boolean
   }
   /** Cancels a delayed message, given its handle or id, and says what has become of it. Survives a failover. */
   async cancelDelayed(later: Later | string): Promise<"cancelled" | "published" | "unknown"> {

@@ -113,12 +113,6 @@ export async function writeIf<T>(
   try {
     return await write(pack([items, attempt]))
   } catch (error) {
-    // Releases before increments refuse one with these words.
-    if (
-      conditions.some((condition) => "by" in condition) &&
-      `${error}`.includes("conditions of the batch are malformed")
-    )
-      throw new LanyingError("unsupported_version", "increments need an upgrade of all nodes and edges", "definite")
     if (!isRefusal(error)) throw error
     if (error.code !== "conflict") throw new UnverifiableCondition(error, conditions)
     const conflict = new Conflict(error, conditions)

@@ -165,7 +165,7 @@ export class HistoryReads {
     if (failing) return failing
     const reader = this._readers.get(servers) ?? new RowReader(servers)
     this._readers.set(servers, reader)
-    return reader.read("history", timeout, async (conn, seenSeq) => {
+    return reader.read(timeout, async (conn, seenSeq) => {
       const head = { log, bound: !!only, min_seq: seenSeq }
       const [result, last] = await ask(conn, head)
       servers.seen.note(conn.lineage, last)

@@ -8,7 +8,7 @@ import { type Frame, crc32c, unpack } from "./codec.js"
 import { Kind, type NodeConnection, checked, now } from "./network/connection.js"
 import { nextTurn, wake } from "./network/backoff.js"
 import { type Servers, isPermanent } from "./network/discovery.js"
-import { LanyingError, damaged } from "./errors.js"
+import { damaged } from "./errors.js"
 import { IS_MINI } from "./platform/platform.js"
 import { hold } from "./network/socket_limit.js"
 
@@ -108,8 +108,6 @@ export class Presence implements AsyncIterableIterator<PresenceChange> {
       let request = 0
       try {
         if (IS_MINI) hold(conn)
-        if (!conn.supports("presence"))
-          throw new LanyingError("unsupported_version", `${conn.address} has no live presence: upgrade it`)
         if (!this._closed)
           await new Promise<void>((resolve, reject) => {
             this._leave = resolve

@@ -19,10 +19,9 @@ pytestmark = pytest.mark.parametrize("mode", Mode)
 class Worker:
     """It joins, and receives the group's only message. No confirmation ever reaches it."""
 
-    def __init__(self, leader, name, *, is_older_leader=False):
+    def __init__(self, leader, name):
         self._leader = leader
         self._name = name
-        self._is_current = not is_older_leader
         self.jobs = InflightJobs(None)
         self.join()
         leader.dispatcher.tick(0, 0)
@@ -30,12 +29,12 @@ class Worker:
         self.jobs.delivered(Deliver(0, tuple(leader.dispatcher.assignment.take(self.member, 0))), 0)
 
     def join(self):
-        weak_claims = self.jobs.weak_claims() if self._is_current else {}
+        weak_claims = self.jobs.weak_claims()
         membership = self._leader.dispatcher.membership
         self.member, lost = membership.join(self._name, 9, 9_999, self.jobs.claims(), 1, 0, weak_claims)
         self.member.connect(0, silence_s=math.inf, reports=True)
         options = self._leader.group.settings.as_dict()
-        self.jobs.joined(Working(options, None, 1_000, 0, lost, fences=True, wants=self._is_current), 0, 0)
+        self.jobs.joined(Working(options, None, 1_000, 0, lost, fences=True, wants=True), 0, 0)
 
     def begin(self):
         self.member.begin(RangeSet([(1, 2)]), RangeSet(), 0)
@@ -56,11 +55,11 @@ def end_claims(leader):
     return leader.deliver()
 
 
-@pytest.mark.parametrize("next_leader", ["same", "new", "older"])
+@pytest.mark.parametrize("next_leader", ["same", "new"])
 @pytest.mark.parametrize("stage", ["prefetched", "begun", "lent"])
 def test_an_unfinished_job_stays_with_its_worker(mode, next_leader, stage):
     leader = Leader(mode, [run_of([b"key"])])
-    worker = Worker(leader, "first", is_older_leader=next_leader == "older")
+    worker = Worker(leader, "first")
     if stage != "prefetched":
         worker.begin().in_transaction = stage == "lent"
     if stage == "lent":
@@ -73,12 +72,12 @@ def test_an_unfinished_job_stays_with_its_worker(mode, next_leader, stage):
     assert {*worker.member.held, *worker.member.lent} == {1}
 
 
-@pytest.mark.parametrize("next_leader", ["same", "new", "older"])
+@pytest.mark.parametrize("next_leader", ["same", "new"])
 @pytest.mark.parametrize("progress", ["not sent", "lost on the way", "arrived"])
 @pytest.mark.parametrize("kind", [AckKind.ACK, AckKind.FAIL, AckKind.REJECT, AckKind.RELEASE])
 def test_an_outcome_takes_effect_once(mode, next_leader, progress, kind):
     leader = Leader(mode, [run_of([b"key"])])
-    worker = Worker(leader, "first", is_older_leader=next_leader == "older")
+    worker = Worker(leader, "first")
     worker.jobs.end(worker.begin(), kind, delay_ms=HOUR_MS)
     if progress != "not sent":
         worker.send(arrives=progress == "arrived")

@@ -12,7 +12,6 @@ from lanyinglog.client.network.failures import ConnectionLost, FailureKind
 from lanyinglog.errors import NotLeader
 from lanyinglog.format.lineage import Era
 from lanyinglog.net.address import Address
-from lanyinglog.wire.base import FEATURES
 from lanyinglog.wire.connection import Connection, ConnectionRole
 from lanyinglog.wire.replies import Acked, ConnectionLimits, Error, NewestReply, Pong, StatusReply, Subscribed, Welcome
 from lanyinglog.wire.requests import Credit, Hello, Newest, Ping, Status, Subscribe, Unsubscribe
@@ -34,7 +33,6 @@ class MemoryNodes:
         self.leader = 1
         self.round_trip_s = 0.001
         self.greeting_s = 0.0
-        self.features = FEATURES
         self.frozen = set()
         self.down = set()
         self.streams = []
@@ -65,7 +63,7 @@ class MemoryNodes:
         if isinstance(message, Hello):
             await trio.sleep(self.greeting_s)
             limits = ConnectionLimits(subscriptions_max=1)
-            return Welcome(1, f"n{stream.port}", "c", self._leader_client, limits, self.features, (Era(1, 1),))
+            return Welcome(1, f"n{stream.port}", "c", self._leader_client, limits, lineage=(Era(1, 1),))
         if isinstance(message, Ping):
             return Pong()
         if isinstance(message, Status):

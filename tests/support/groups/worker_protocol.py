@@ -57,7 +57,6 @@ class Process:
         self.inflight = InflightJobs(self)
         self.demand = Demand(sim.credit)
         self.protocol = WorkerProtocol(self.inflight, self.demand)
-        self.is_released = sim.random.random() < 0.3  # a worker of 0.4.0 does not know `Working.fences` or `Want`
         self.link: Link | None = None
         self.asked_at = 0.0
         self.still_until = self.dials_at = 0.0
@@ -284,15 +283,13 @@ class ProtocolSimulation(GroupSimulation):
         return int(self.now * 1_000)
 
     def let_in(self, link: Link, process: Process, claims: RangeSet, weak_claims: dict) -> None:
-        if process.is_released:
-            weak_claims = {}
         member, lost = self.dispatcher.membership.join(
             process.name, self.credit, 1 << 20, claims, self.last_seq, self.now, weak_claims
         )
         link.member = member
-        member.connect(self.now, silence_s=math.inf, reports=True, wants=not process.is_released)
-        options, fences = self.group.settings.as_dict(), None if process.is_released else True
-        working = Working(options, None, BEGIN_MS, self.clock, lost, reports=True, fences=fences, wants=fences)
+        member.connect(self.now, silence_s=math.inf, reports=True, wants=True)
+        options = self.group.settings.as_dict()
+        working = Working(options, None, BEGIN_MS, self.clock, lost, reports=True, fences=True, wants=True)
         self.send(link.to_worker, working)
 
     def hear(self, link: Link, settle: Settle) -> None:

@@ -134,8 +134,6 @@ const CASES = {
     await Promise.all([phone.log("main"), phone, other].map((client) => client.publishLater("twins", "later", { at })))
     same(await textsOf(phone, "twins"), ["one", "other"])
     assert.equal((await phone.delayed("twins")).length, 3)
-    const [unseeded] = await open({ timeout: Infinity }, servers, source.replace('"seed"', '"unknown"'))
-    await assert.rejects(unseeded.publish("twins", "lost"), /no random bytes.*upgrade the cluster/)
   },
 
   async "text and hashes are those of a browser"() {

@@ -23,7 +23,6 @@ export class Demand {
   _isStopping = false
   /** When `update` has to be called again, even if nothing happens. */
   dueAt = Infinity
-  private _isOn = false // whether the leader knows `want`
   private _hasAsked = false // whether the program has asked for a job yet
   private _window = 0
   private _periodS = PERIOD_S
@@ -40,8 +39,7 @@ export class Demand {
 
   constructor(private readonly _credit: number) {}
 
-  joined(now: number, isOn: boolean): void {
-    this._isOn = isOn
+  joined(now: number): void {
     this._lateAt = Math.min(this._lateAt, now + LATE_S)
     this._received = 0
     this._sent = NOTHING
@@ -90,7 +88,6 @@ export class Demand {
   /** Returns the frame to send before the next `settle`, if any. A stopping worker gives back its `jobs`. */
   update(jobs: InflightJobs, freeSlots: number, now: number): Want | null {
     this.dueAt = Infinity
-    if (!this._isOn) return null // an older leader would deliver the same messages again at once
     let want = NOTHING
     if (this._isStopping) jobs._releaseAllPrefetched()
     else want = this._want(jobs, freeSlots, now)

@@ -9,8 +9,7 @@
  *
  * A port of `client/consumer/inflight.py`, which explains the rules; `tests/web` checks that both behave alike. A job
  * starts only if this worker certainly holds it, no job of its lane is running, and `begin_reports.ts` admits it.
- * A redelivery never starts if a transaction has its earlier job. Unless the leader fences deliveries, it starts only
- * after the leader has extended it.
+ * A redelivery never starts if a transaction has its earlier job.
  */
 import type { Fields } from "../codec.js"
 import { BeginReports } from "./begin_reports.js"
@@ -24,7 +23,7 @@ const EXTENDS_PER_TIMEOUT = 3
 const DRIFT = 0.001
 const RTT_SAMPLES = 3
 
-type GroupSettings = { mode: string; ack_timeout_s: number; max_deliver: number; filters?: string[] }
+type GroupSettings = { mode: string; ack_timeout_s: number; max_deliver: number; filters: string[] }
 
 export class InflightJobs {
   /** The running jobs, and their lanes. */
@@ -34,7 +33,6 @@ export class InflightJobs {
   readonly _prefetched: PrefetchedJobs
   readonly _reports: BeginReports
   // `joined` and `takeSettles` set these before any use.
-  private _verifying!: Job[] // the unverified jobs that the unconfirmed settles extend
   private _askedAt!: number
   private _beginS!: number
   private _ackTimeoutS!: number
@@ -54,11 +52,10 @@ export class InflightJobs {
 
   // ----------------------------------------------------------------------------------------- frames from the leader
   joined(working: Fields, lost: Ranges, askedAt: number, now: number): void {
-    const { options, begin_ms, clock, reports, fences, wants } = working
-    const { mode, ack_timeout_s, max_deliver, filters = [">"] } = options as GroupSettings
+    const { options, begin_ms, clock, reports } = working
+    const { mode, ack_timeout_s, max_deliver, filters } = options as GroupSettings
     this._prefetched._maxDeliver = max_deliver
     this._prefetched._mode = mode
-    this._prefetched._fences = !!fences
     this._ackTimeoutS = ack_timeout_s
     this._beginS = (begin_ms as number) / 1000
     // The leader may be the same, and then it may have kept the deadlines of our jobs.
@@ -70,7 +67,7 @@ export class InflightJobs {
     // Only the claimed jobs get more time, so one that was lost earlier becomes overdue and frees its lane.
     for (const job of this._begun.values()) if (!job.lost) job._keptAt = askedAt
     this.lose(lost)
-    this._outcomes._resend(lost, !wants)
+    this._outcomes._resend(lost)
     this._reports._joined(this._begun.values(), !!reports)
     if (this._prefetched._releaseOtherTopics(filters)) this._reports._withdraw()
   }
@@ -99,7 +96,6 @@ export class InflightJobs {
     if (this._outcomes._sent.length) return
     this._sampleClock(clock, this._askedAt, now)
     this._outcomes._confirm()
-    for (const job of this._verifying) this._prefetched._unverified.delete(job)
     this._prefetched._updateGaps((heardAt) => (heardAt === SENT ? clock : heardAt))
   }
 
@@ -135,7 +131,7 @@ export class InflightJobs {
     const ownedAt = this._ownedBefore >= job._transit.arrivedAt ? this._ownedAt : job._transit.leftAt
     const isMeasured = this._isMeasured
     this._wantsCheck = !isMeasured || now - ownedAt > this._beginS / 2
-    if (!isMeasured || now - ownedAt > this._beginS + this._rttS || this._prefetched._unverified.has(job)) return null
+    if (!isMeasured || now - ownedAt > this._beginS + this._rttS) return null
     return this._reports._admits(job) ? job : null
   }
 
@@ -215,7 +211,7 @@ export class InflightJobs {
   /** Returns the `settle` frames to send. The next ones wait until these are confirmed, which batches acks. */
   takeSettles(now: number): Settle[] {
     if (this._outcomes._sent.length) return []
-    if (this.allConfirmed && !this._wantsCheck && !this._prefetched._unverified.size && now < this._extendAt) return []
+    if (this.allConfirmed && !this._wantsCheck && now < this._extendAt) return []
     const kept: Job[] = []
     if (now >= this._extendAt) {
       this._extendedAt = now // the leader says which of these are lost
@@ -232,15 +228,10 @@ export class InflightJobs {
         }
       kept.push(...this._prefetched._ready.values())
     }
-    for (const job of this._prefetched._unverified)
-      if (this._prefetched._ready.get(job.seq) !== job) this._prefetched._unverified.delete(job)
-    // The leader counts a message as ours while it commits our outcome, so those wait for the next settles.
-    const ended = new Set(this._outcomes._unsent.map(([, seq]) => seq))
-    this._verifying = [...this._prefetched._unverified].filter((job) => !ended.has(job.seq))
     this._wantsCheck = false
     this._askedAt = now
     this._prefetched._updateGaps((heardAt) => (isNaN(heardAt) ? SENT : heardAt))
-    return this._outcomes._send([...kept, ...this._verifying])
+    return this._outcomes._send(kept)
   }
 
   /** Returns the begun and the reserved seqs to report now, if any. No job begins until `reported` is called. */

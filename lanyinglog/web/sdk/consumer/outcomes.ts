@@ -34,8 +34,6 @@ export class Outcomes {
   /** The jobs that have ended without an ack: those whose outcome is not yet sent, and those where it is unconfirmed. */
   _failed: Job[] = []
   _failedSent: Job[] = []
-  /** Whether releases are sent again after a reconnect. Only an older leader needs that. */
-  private _resendsReleases!: boolean
   /** The frames that are not yet confirmed. */
   _sent: Settle[] = []
   /** The number of the last frame. */
@@ -87,13 +85,12 @@ export class Outcomes {
   }
 
   /** Marks the unconfirmed outcomes as unsent after a join, except those `lost`. A new leader may not know them. */
-  _resend(lost: Ranges, resendsReleases: boolean): void {
+  _resend(lost: Ranges): void {
     const claimed = new Set(this._afterReconnect.map(([, seq]) => seq))
     this._ended = this._afterReconnect.filter(([kind, seq]) => kind !== AckKind.ack && !has(lost, seq))
     this._sent = []
     this._acked = new Map([...this._acksSent, ...this._acked].filter(([, job]) => !job.lost))
     this._failed.push(...this._failedSent.filter((job) => claimed.has(job.seq)))
-    this._resendsReleases = resendsReleases
     this._acksSent = new Map()
     this._failedSent = []
   }
@@ -116,6 +113,6 @@ export class Outcomes {
 
   /** The outcomes to send after a reconnect, without the acks that were never sent. */
   get _afterReconnect(): JobAck[] {
-    return [...outcomesToResend(this._unconfirmed, this._resendsReleases), ...this._ended]
+    return [...outcomesToResend(this._unconfirmed), ...this._ended]
   }
 }

@@ -27,9 +27,8 @@ export class PrefetchedJobs {
   /** The log of the group. */
   _log = "main"
   _maxDeliver = 0
-  /** The group's mode, and whether the leader fences deliveries. Each join sets them. */
+  /** The group's mode. Each join sets it. */
   _mode!: string
-  _fences!: boolean
   /** Whether a job may join the batch that is being formed. */
   _fits: ((job: Job) => boolean) | undefined
   /** The jobs, in the order in which they start. */
@@ -38,8 +37,6 @@ export class PrefetchedJobs {
   private readonly _lanes = new Map<number | null, Set<Job>>()
   /** The gaps of each lane. */
   private readonly _gaps = new Map<number | null, Gaps>()
-  /** The redeliveries that may not start yet. */
-  readonly _unverified = new Set<Job>()
 
   /** Starts without jobs. `InflightJobs` keeps `_begun`, the running jobs, and `_busy`, their lanes, up to date. */
   constructor(
@@ -68,9 +65,8 @@ export class PrefetchedJobs {
     const successors = run.deliveries > 1 && lane !== null ? [...(this._lanes.get(lane) ?? [])] : []
     const job = new Job(this._owner, message, seq, timestamp, run.deliveries, lane, transit)
     job.log = this._log
-    job._failures = run.failures[index] ?? run.deliveries - 1
+    job._failures = run.failures[index] ?? 0
     job._maxDeliver = this._maxDeliver
-    if (run.deliveries > 1 && !this._fences) this._unverified.add(job)
     this._addReady(job)
     for (const successor of successors) if (successor.seq > seq) this._addReady(successor)
   }

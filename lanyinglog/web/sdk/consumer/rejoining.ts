@@ -15,8 +15,8 @@ export interface WeakClaims {
 }
 
 /** Returns the outcomes to send again. A release that was sent is final, because another worker may have the job. */
-export function outcomesToResend(unconfirmed: JobAck[], resendsReleases: boolean): JobAck[] {
-  return unconfirmed.filter(([kind]) => resendsReleases || kind !== AckKind.release)
+export function outcomesToResend(unconfirmed: JobAck[]): JobAck[] {
+  return unconfirmed.filter(([kind]) => kind !== AckKind.release)
 }
 
 export function weakClaimsOf(unconfirmed: JobAck[]): WeakClaims {

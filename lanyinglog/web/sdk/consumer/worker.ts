@@ -455,14 +455,14 @@ export class Jobs implements AsyncIterableIterator<Job> {
       if (kind === Kind.working) {
         const lost = readRanges(body)
         this._inflight.joined(header, lost, askedAt, time)
-        this._demand.joined(time, !!header.wants)
+        this._demand.joined(time)
         this._servers ??= this._search.servers
         this._inflight._prefetched._log = this._servers.log
         this._joined = { era: header.era, number }
         this._pingAt = header.reports ? time + HEARTBEAT_S : Infinity
         this._conn = conn
         this._transactions = undefined
-        if (!IS_MINI && header.joint && conn.welcome.joint && conn._expectsLarge)
+        if (!IS_MINI && conn.welcome.joint && conn._expectsLarge)
           this._transactions = new TransactionQueue(conn, this._request, this._servers.log)
         this._failure = null // an outage that no caller noticed is over
         this._backoff.reset()

@@ -46,7 +46,6 @@ export declare function draftOf(topic: string, payload: Payload, options?: Messa
 export declare function encodeRun(drafts: Draft[]): Uint8Array;
 /** Encodes `drafts` as runs. Adjacent messages of one topic share a run. */
 export declare function encodeRuns(drafts: Draft[]): Uint8Array[];
-export declare const hasConditions: (batch: Uint8Array) => boolean;
 export declare function encodeBatch(producer: Uint8Array, number: number, runs: Uint8Array[], conditions?: Uint8Array): Uint8Array;
 /** Decodes a run, or throws if it is damaged. Message i has seq `firstSeq + i` and time `timestamp + i`. */
 export declare function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint): Message[];

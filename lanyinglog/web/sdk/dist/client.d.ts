@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 52e7f82e26995dff */
+/* lanyinglog, Apache-2.0, sources e6ea15e7e9fd668f */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -161,17 +161,12 @@ export declare class Client {
     private _send;
     /**
      * Schedules one message for publication after `delay` seconds, or `at` a given time. It is published exactly once,
-     * despite failures. `cancel` withdraws it. One client's messages with the same `at` keep call order.
+     * despite failures. `cancelDelayed` withdraws it. One client's messages with the same `at` keep call order.
      */
     publishLater(topic: string, payload: Payload, { delay, at, timeout, ...more }?: MessageOptions & CallOptions & {
         delay?: number;
         at?: Date;
     }): Promise<Later>;
-    /**
-     * Cancels a message scheduled by `publishLater`. Returns false if it is already published or cancelled. Throws
-     * `unavailable` if the leader was lost during the call; the message may then have been cancelled.
-     */
-    cancel({ id, due, log }: Later): Promise<boolean>;
     /** Cancels a delayed message, given its handle or id, and says what has become of it. Survives a failover. */
     cancelDelayed(later: Later | string): Promise<"cancelled" | "published" | "unknown">;
     /** Lists the pending delayed messages, earliest first. */

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 52e7f82e26995dff */
+/* lanyinglog, Apache-2.0, sources e6ea15e7e9fd668f */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 52e7f82e26995dff */
+/* lanyinglog, Apache-2.0, sources e6ea15e7e9fd668f */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
@@ -228,12 +228,11 @@ var ConnectionStore = class extends LazyStore {
     );
   }
   _adopt(client, scope) {
-    var _a;
     scope.onEnd(() => client.close());
     if (scope.isEnded) return;
     this._client = client;
     client.onState(() => this._notifySoon());
-    (_a = client.onAttempts) == null ? void 0 : _a.call(client, (failure) => {
+    client.onAttempts((failure) => {
       if (scope.isEnded) return;
       this._failedAttempt = failure != null ? failure : null;
       this._notifySoon();
@@ -273,7 +272,7 @@ var ConnectionStore = class extends LazyStore {
   }
   _failureOf(client) {
     const { name, cause } = client.state;
-    if (name === "unauthorized" || !client.onAttempts) return cause;
+    if (name === "unauthorized") return cause;
     return cause && this._failedAttempt;
   }
   _makeSnapshot() {

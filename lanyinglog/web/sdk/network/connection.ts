@@ -4,7 +4,6 @@
  * Each request has a handler for its replies. The connection ends when either side closes it, or when its `Watcher`
  * gives the node up. It tells its client's `Link` what it learns.
  */
-import { hasConditions } from "../batch.js"
 import { type Fields, type Frame, FrameReader, encodeFrame } from "../codec.js"
 import { LanyingError, type Outcome, warn } from "../errors.js"
 import { type NodeFailure, type FailureKind, failureOf, kindOf, newFailure } from "./failure.js"
@@ -124,6 +123,8 @@ export class NodeConnection {
   _dropToken: (() => void) | undefined
   /** The node's reason, if it has rejected the token. */
   refusal: LanyingError | undefined
+  /** The error for callers, if the server is too old for this client. */
+  _tooOld: LanyingError | undefined
   /** For `network/socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
   isIdle?: () => boolean
   /** Whether it should get no further request, because another connection waits for its socket. */
@@ -205,6 +206,7 @@ export class NodeConnection {
     this._requireOpen()
     this.welcome = checked(await welcome).header
     this._requireOpen()
+    this._requireRecentServer()
     this._watcher = new Watcher(this, isWeb(address), now() - this._helloAt)
     if (isWeb(address)) this.link.noteAnswer(now() - this._openedAt)
     if (IS_MINI && this.welcome.seed) setSeed(this.welcome.seed as string)
@@ -212,6 +214,19 @@ export class NodeConnection {
 
   private _requireOpen(): void {
     if (!this._isOpen) throw errorOf(this._lost)
+  }
+
+  /**
+   * Throws `unsupported_version` if the server is too old. A welcome names no release. A server with this feature has
+   * all earlier ones, so no caller tests for those.
+   */
+  private _requireRecentServer(): void {
+    const features = (this.welcome.features ?? []) as string[]
+    if (features.includes("small_requests")) return
+    const why = "the server is too old for this client: upgrade the nodes and edges first"
+    this._tooOld = new LanyingError("unsupported_version", `${this.address}: ${why}`)
+    this.close(why)
+    throw this._tooOld
   }
 
   /** Throws unless `status`, which the node has just sent, is that of a leader. */
@@ -253,17 +268,6 @@ export class NodeConnection {
     return (this.welcome.eras ?? []) as Lineage
   }
 
-  supports(feature: string): boolean {
-    return !!(this.welcome.features as string[] | undefined)?.includes(feature)
-  }
-
-  /** The error for `batch`, if it has conditions that the server would not understand. */
-  unsupported(batch: Uint8Array): LanyingError | undefined {
-    if (!hasConditions(batch) || this.supports("conditions")) return
-    const message = `${this.address} does not support conditions: upgrade all nodes and edges`
-    return new LanyingError("unsupported_version", message)
-  }
-
   /** Whether a frame is arriving, and slowly. */
   get _isTrickling(): boolean {
     return this._isOpen && !!this._meter?.isSlow
@@ -301,8 +305,6 @@ export class NodeConnection {
 
   /** Sends a request and returns its single reply. An error reply is thrown. */
   async ask(kind: number, header: object, body?: Uint8Array[]): Promise<Frame> {
-    const refusal = (kind === Kind.publish || kind === Kind.transact) && this.unsupported(body![0])
-    if (refusal) throw refusal
     const isUpload = kind === Kind.publish || kind === Kind.transact || kind === Kind.delay
     const uploadBytes = isUpload ? body![0].length : 0
     let request = 0

@@ -335,11 +335,6 @@ export class Servers {
     const dropToken = () => this.tokens.drop(token)
     void conn.ended.then(() => conn.refusal && dropToken())
     await conn._open(this._credentials.tls, token, this.route?.name)
-    if (IS_MINI && needsSeed()) {
-      const why = `this platform has no random bytes, and ${conn.address} sends no seed: upgrade the cluster`
-      conn.refusal = new LanyingError("unsupported_version", why)
-      throw conn.refusal
-    }
     if (isReused) conn._dropToken = dropToken
     this._checkCluster(conn)
     await this._checkRoutes(conn)

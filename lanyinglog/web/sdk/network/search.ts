@@ -181,7 +181,8 @@ export class Search {
     const isRefused = (conn: NodeConnection) => conn._isUnauthorized
     const answered = [...this._tried, ...this._attempts].filter((conn) => conn.welcome || isRefused(conn))
     const [first] = answered
-    if (IS_MINI && first && answered.every((conn) => conn.refusal?.code === "unsupported_version")) throw first.refusal
+    // A server that has not answered may be restarting with a newer release.
+    if (first?._tooOld && [...this._tried, ...this._attempts].every((conn) => conn._tooOld)) throw first._tooOld
     if (first && answered.every(isRefused)) this._refusals++
     else this._refusals = 0
     this._options._onFailedRound(this._refusals, first?._failure)

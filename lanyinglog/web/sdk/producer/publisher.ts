@@ -310,9 +310,7 @@ export class Publisher {
         if (!this._deliver()) return
         continue
       }
-      const refusal = conn.unsupported(flight.encoded)
-      if (refusal) this._sequencer.failed(flight, refusal)
-      else this._uploads.send(flight.encoded, (frame) => this._conn === conn && this._onReply(conn, flight, frame))
+      this._uploads.send(flight.encoded, (frame) => this._conn === conn && this._onReply(conn, flight, frame))
     }
   }
 

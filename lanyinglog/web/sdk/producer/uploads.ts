@@ -67,7 +67,7 @@ export class PacedUploads {
   /** Publishes `batch`, and passes its reply or error frame to `answer`. */
   send(batch: Uint8Array, answer: (frame: Frame) => void): void {
     const conn = this._conn
-    if (batch.length > 2 * FRAME_BYTES && conn.link._wantsSmallFrames && conn.supports("parts"))
+    if (batch.length > 2 * FRAME_BYTES && conn.link._wantsSmallFrames)
       void this._alone(this._sendInParts(batch).then(answer))
     else this._request(Kind.publish, { log: this._log }, answer, batch)
   }

@@ -11,10 +11,7 @@ import { follow } from "../platform/signals.js"
  * shorter interval, as it does while the stream is active.
  */
 const [IDLE_KEEPALIVE_S, IDLE_SILENCE_S] = [25, 60]
-/**
- * The `Accept` header, which also asks for quick keepalives. Earlier nodes ignore that, whereas their CORS would refuse
- * the header `Prefer`.
- */
+/** The `Accept` header, which also asks for quick keepalives. Unlike `Prefer`, it needs no permission from CORS. */
 const ACCEPT = "text/event-stream; prefer=quick-keepalives"
 /** How long after a resumed list it reads the whole inbox again. An older entry may have come in during the break. */
 const RECHECK_S = 60

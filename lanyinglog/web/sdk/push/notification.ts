@@ -83,7 +83,7 @@ export function notification(
   checkOptions(options, OPTIONS.split(" "))
   const { wakeAfter, silent, ...more } = options
   const { body, url, data, category, collapse, ttl, template, args, badge, image, sound, actions, providers } = more
-  // Older pushers wait for whatever has a field that they do not know, even if it is false.
+  // A false `silent` is left out, so that equal notifications have equal payloads.
   const fields = { title: title || undefined, ...more, wake_after: wakeAfter, silent: silent || undefined }
   const shown = [body || null, url, template, badge, image, sound, actions, wakeAfter]
   const rules: [name: string, isValid: boolean][] = [
@@ -109,7 +109,8 @@ export function notification(
   ]
   for (const [name, isValid] of rules)
     if (!isValid) throw badRequest(`invalid ${name} of a notification: see docs/notifications.md`)
-  // A pusher that would ignore these fields refuses such a title, even behind nodes that are as old as it is.
+  // Stored messages have the title in this form. `publishOnce` hashes the payload, so with another form a retry across
+  // an upgrade would notify twice.
   const isNew = title && [badge, image, sound, actions, more.overrides, providers].some((field) => field != null)
   const guarded = isNew && { title: { needs: "a newer pusher", text: title } }
   return ["$push.notify", toBytes(JSON.stringify({ user, ...fields, ...guarded })), { key: topicToken(user) }]

@@ -25,15 +25,14 @@ export interface EnableOptions extends DisableOptions {
  */
 export async function enable(http: Http, options: EnableOptions) {
   const { provider = "webpush", serviceWorker = "/lanyinglog-sw.js", timeout } = options
-  const query = provider === "webpush" ? "" : `?${new URLSearchParams({ provider })}` // earlier nodes refuse it
-  const { public_key } = await http.call("GET", "key" + query, undefined, { timeout })
+  const { public_key } = await http.call("GET", `key?${new URLSearchParams({ provider })}`, undefined, { timeout })
   const worker = typeof serviceWorker === "string" ? await install(serviceWorker, provider) : serviceWorker
   await activated(worker)
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone
   const register = async () => {
     const token = (await subscribe(worker.pushManager, public_key)).toJSON()
     const put = (language?: string) => http.call("PUT", "devices", { provider, token, zone, language }, { timeout })
-    // An earlier node refuses the field, and any node a language that it does not know.
+    // A node refuses a language that it does not know, which must not cost the user all notifications.
     const { device, secret } = await put(navigator.language).catch((error: LanyingError) =>
       error.code === "bad_request" ? put() : Promise.reject(error),
     )

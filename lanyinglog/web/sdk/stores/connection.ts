@@ -54,7 +54,7 @@ export class ConnectionStore extends LazyStore<ConnectionSnapshot> {
     if (scope.isEnded) return
     this._client = client
     client.onState(() => this._notifySoon())
-    client.onAttempts?.((failure) => {
+    client.onAttempts((failure) => {
       if (scope.isEnded) return
       this._failedAttempt = failure ?? null
       this._notifySoon()
@@ -95,8 +95,7 @@ export class ConnectionStore extends LazyStore<ConnectionSnapshot> {
 
   private _failureOf(client: Client): NodeFailure | null {
     const { name, cause } = client.state
-    // The client of an earlier release does not tell a failed attempt from a lost connection.
-    if (name === "unauthorized" || !client.onAttempts) return cause
+    if (name === "unauthorized") return cause
     return cause && this._failedAttempt
   }
 

@@ -16,7 +16,7 @@ import type { Headers } from "../batch.js"
 import { crc32c, pack, unpack } from "../codec.js"
 import { Kind, type NodeConnection } from "../network/connection.js"
 import { type Servers, isPermanent } from "../network/discovery.js"
-import { LanyingError, damaged, notSent } from "../errors.js"
+import { damaged, notSent } from "../errors.js"
 import { kindOf, newFailure } from "../network/failure.js"
 import { IdleTimer } from "../network/idle_timer.js"
 import type { Lineage } from "../lineage.js"
@@ -95,7 +95,7 @@ export class RowReader {
           if (!isMerged || !(isPermanent(error) || error.code === "store")) throw error
           return { rows: [], after: "" } // one key may be the cause, so each goes again alone
         })
-      this.read("tables", timeout, ask).then(
+      this.read(timeout, ask).then(
         ({ rows, after }) => {
           const found = new Map(rows.map((row) => [row.key, row]))
           const taken = new Set<Row>()
@@ -119,11 +119,11 @@ export class RowReader {
    * from.
    */
   readPage(query: RowQuery, timeout: number, wanted?: () => boolean): Promise<[RowPage, Lineage]> {
-    return this.read("tables", timeout, async (conn, seq) => [await this._ask(conn, query, seq), conn.lineage], wanted)
+    return this.read(timeout, async (conn, seq) => [await this._ask(conn, query, seq), conn.lineage], wanted)
   }
 
   /** Calls `ask` with one connection after another, until it has a result or a permanent error. */
-  async read<T>(feature: string, timeout: number, ask: Ask<T>, wanted = () => true): Promise<T> {
+  async read<T>(timeout: number, ask: Ask<T>, wanted = () => true): Promise<T> {
     let timer: ReturnType<typeof setTimeout> | undefined
     let isOver = false
     const late = new Promise<never>((_, reject) => {
@@ -143,7 +143,7 @@ export class RowReader {
     this._idleTimer._stop()
     try {
       if (this._servers.seen._hasForeignJob) this._learning = this._learnNewest(timeout).catch(() => {})
-      return await Promise.race([late, this._retry(feature, ask, waits)])
+      return await Promise.race([late, this._retry(ask, waits)])
     } finally {
       this._calls.delete(waits)
       if (!this._calls.size && this._servers._closesIdle) this._idleTimer._start()
@@ -163,7 +163,7 @@ export class RowReader {
     seen.note(seen.lineage, last_seq as number)
   }
 
-  private async _retry<T>(feature: string, ask: Ask<T>, wanted: () => boolean): Promise<T> {
+  private async _retry<T>(ask: Ask<T>, wanted: () => boolean): Promise<T> {
     if (this._learning) await this._learning
     const earlier = this._openings // their tokens may lack a right that the user has now
     let failed: NodeConnection | undefined
@@ -171,7 +171,7 @@ export class RowReader {
       const shared = this._servers.pool.newest
       if (shared?._isOpen && !shared.link._wantsSmallFrames)
         try {
-          return await ask(shared, this._seenSeq(shared, feature))
+          return await ask(shared, this._seenSeq(shared))
         } catch (error) {
           if (isPermanent(error) && !this._servers._mayGainRight(error)) throw error
         }
@@ -184,7 +184,7 @@ export class RowReader {
       const hasNewToken = this._connNumber > earlier
       try {
         conn.unconfirmed++
-        return await ask(conn, this._seenSeq(conn, feature))
+        return await ask(conn, this._seenSeq(conn))
       } catch (error) {
         const failure = newFailure(conn.address, kindOf(error), `${conn.address}: ${(error as Error).message}`)
         if (failure.kind === "not_leader" || failure.kind === "no_leader") this._servers._noteFailure(failure, false)
@@ -211,9 +211,7 @@ export class RowReader {
     this._rowsMax = 1
   }
 
-  private _seenSeq(conn: NodeConnection, feature: string): number {
-    if (!conn.supports(feature))
-      throw new LanyingError("unsupported_version", `${conn.address} does not support ${feature}: upgrade the cluster`)
+  private _seenSeq(conn: NodeConnection): number {
     const seenSeq = this._servers.seen.minSeq(conn.lineage)
     if (seenSeq === null) throw new Error(`${conn.address} is behind`)
     return seenSeq

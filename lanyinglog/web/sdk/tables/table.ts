@@ -85,7 +85,7 @@ export class Table {
       // The log has the increment as a put of its sum. client/tables/sums.py gives the reasons.
       const [{ rows }] = await this._reader.readPage({ table: this.name, keys: [key], put_seq: ack.seq }, timeout)
       const put = rows.find((row) => row.timestamp === ack.timestamp)
-      if (!put) throw new Error("the log no longer has its message, or the node needs an upgrade")
+      if (!put) throw new Error("the log no longer has its message")
       if (typeof by === "bigint") return BigInt(put.text)
       if (!Number.isSafeInteger(Number(put.text))) throw new Error(`${put.text} needs a bigint`)
       return Number(put.text)
@@ -132,10 +132,7 @@ export class Table {
     }
   }
 
-  /**
-   * Tells the leader of a drop, for the audit trail. It goes unrecorded if the node is too old, or the client may write
-   * only some rows.
-   */
+  /** Tells the leader of a drop, for the audit trail. It goes unrecorded if the client may write only some rows. */
   private async _announceDrop(timeout = this._timeout): Promise<void> {
     try {
       await this._servers.ask(

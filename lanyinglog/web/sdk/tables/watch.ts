@@ -23,7 +23,7 @@ export interface WatchOptions {
   timeout?: number
   /**
    * @internal For the stores: the current rows are only that of the prefix itself. Changes of longer keys still follow,
-   * because a node selects them by prefix. An earlier client ignores it, since `checkOptions` sees no symbols.
+   * because a node selects them by prefix. The key is a symbol, which keeps it out of the public options.
    */
   [exactKey: symbol]: boolean
 }

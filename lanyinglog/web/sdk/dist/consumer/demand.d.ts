@@ -19,7 +19,6 @@ export declare class Demand {
     _isStopping: boolean;
     /** When `update` has to be called again, even if nothing happens. */
     dueAt: number;
-    private _isOn;
     private _hasAsked;
     private _window;
     private _periodS;
@@ -34,7 +33,7 @@ export declare class Demand {
     private _earned;
     private _hasGivenBack;
     constructor(_credit: number);
-    joined(now: number, isOn: boolean): void;
+    joined(now: number): void;
     delivered(messages: number, now: number): void;
     jobStarted(now: number): void;
     slotFreed(freeSlots: number, now: number): void;

@@ -9,8 +9,7 @@
  *
  * A port of `client/consumer/inflight.py`, which explains the rules; `tests/web` checks that both behave alike. A job
  * starts only if this worker certainly holds it, no job of its lane is running, and `begin_reports.ts` admits it.
- * A redelivery never starts if a transaction has its earlier job. Unless the leader fences deliveries, it starts only
- * after the leader has extended it.
+ * A redelivery never starts if a transaction has its earlier job.
  */
 import type { Fields } from "../codec.js";
 import { BeginReports } from "./begin_reports.js";
@@ -26,7 +25,6 @@ export declare class InflightJobs {
     readonly _outcomes: Outcomes;
     readonly _prefetched: PrefetchedJobs;
     readonly _reports: BeginReports;
-    private _verifying;
     private _askedAt;
     private _beginS;
     private _ackTimeoutS;

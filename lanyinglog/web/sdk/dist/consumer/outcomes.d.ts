@@ -29,8 +29,6 @@ export declare class Outcomes {
     /** The jobs that have ended without an ack: those whose outcome is not yet sent, and those where it is unconfirmed. */
     _failed: Job[];
     _failedSent: Job[];
-    /** Whether releases are sent again after a reconnect. Only an older leader needs that. */
-    private _resendsReleases;
     /** The frames that are not yet confirmed. */
     _sent: Settle[];
     /** The number of the last frame. */
@@ -44,7 +42,7 @@ export declare class Outcomes {
     /** Records that the leader has confirmed the whole round of frames. */
     _confirm(): void;
     /** Marks the unconfirmed outcomes as unsent after a join, except those `lost`. A new leader may not know them. */
-    _resend(lost: Ranges, resendsReleases: boolean): void;
+    _resend(lost: Ranges): void;
     get _allConfirmed(): boolean;
     /** Whether all outcomes that need a commit are confirmed. Waiting longer would bring released messages back. */
     get _mayLeave(): boolean;

@@ -14,9 +14,8 @@ export declare class PrefetchedJobs {
     /** The log of the group. */
     _log: string;
     _maxDeliver: number;
-    /** The group's mode, and whether the leader fences deliveries. Each join sets them. */
+    /** The group's mode. Each join sets it. */
     _mode: string;
-    _fences: boolean;
     /** Whether a job may join the batch that is being formed. */
     _fits: ((job: Job) => boolean) | undefined;
     /** The jobs, in the order in which they start. */
@@ -25,8 +24,6 @@ export declare class PrefetchedJobs {
     private readonly _lanes;
     /** The gaps of each lane. */
     private readonly _gaps;
-    /** The redeliveries that may not start yet. */
-    readonly _unverified: Set<Job>;
     /** Starts without jobs. `InflightJobs` keeps `_begun`, the running jobs, and `_busy`, their lanes, up to date. */
     constructor(_owner: JobOwner, _outcomes: Outcomes, _begun: JobsBySeq, _busy: Set<number | null>);
     /** Adds the jobs of a delivery that the leader sent at `clock`. */

@@ -10,5 +10,5 @@ export interface WeakClaims {
     delays_ms: (number | null)[];
 }
 /** Returns the outcomes to send again. A release that was sent is final, because another worker may have the job. */
-export declare function outcomesToResend(unconfirmed: JobAck[], resendsReleases: boolean): JobAck[];
+export declare function outcomesToResend(unconfirmed: JobAck[]): JobAck[];
 export declare function weakClaimsOf(unconfirmed: JobAck[]): WeakClaims;

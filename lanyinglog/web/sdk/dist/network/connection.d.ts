@@ -1,3 +1,9 @@
+/**
+ * One connection to one node, over a WebSocket or, in Node.js, over TCP.
+ *
+ * Each request has a handler for its replies. The connection ends when either side closes it, or when its `Watcher`
+ * gives the node up. It tells its client's `Link` what it learns.
+ */
 import { type Fields, type Frame } from "../codec.js";
 import { LanyingError } from "../errors.js";
 import { type NodeFailure, type FailureKind } from "./failure.js";
@@ -97,6 +103,8 @@ export declare class NodeConnection {
     _dropToken: (() => void) | undefined;
     /** The node's reason, if it has rejected the token. */
     refusal: LanyingError | undefined;
+    /** The error for callers, if the server is too old for this client. */
+    _tooOld: LanyingError | undefined;
     /** For `network/socket_limit.ts`: whether closing it would cost its users no more than a reconnect. */
     isIdle?: () => boolean;
     /** Whether it should get no further request, because another connection waits for its socket. */
@@ -141,6 +149,11 @@ export declare class NodeConnection {
     /** Connects and completes the handshake, or throws. It has no timeout: `close` ends it. */
     _open(tls?: TlsOptions, token?: string, log?: string): Promise<void>;
     private _requireOpen;
+    /**
+     * Throws `unsupported_version` if the server is too old. A welcome names no release. A server with this feature has
+     * all earlier ones, so no caller tests for those.
+     */
+    private _requireRecentServer;
     /** Throws unless `status`, which the node has just sent, is that of a leader. */
     _requireLeader(status: Fields): void;
     /**
@@ -158,9 +171,6 @@ export declare class NodeConnection {
     _expectMessages(timeout: number, mayRest: boolean): void;
     _noteMessage(): void;
     get lineage(): Lineage;
-    supports(feature: string): boolean;
-    /** The error for `batch`, if it has conditions that the server would not understand. */
-    unsupported(batch: Uint8Array): LanyingError | undefined;
     /** Whether a frame is arriving, and slowly. */
     get _isTrickling(): boolean;
     /** Sends a request. `answer` gets its replies until `forget`, and an error frame if the connection ends. */

@@ -41,7 +41,7 @@ export declare class RowReader {
      */
     readPage(query: RowQuery, timeout: number, wanted?: () => boolean): Promise<[RowPage, Lineage]>;
     /** Calls `ask` with one connection after another, until it has a result or a permanent error. */
-    read<T>(feature: string, timeout: number, ask: Ask<T>, wanted?: () => boolean): Promise<T>;
+    read<T>(timeout: number, ask: Ask<T>, wanted?: () => boolean): Promise<T>;
     /**
      * Asks the leader of `main` for its newest seq, which later reads then include. The seq of a further log's job says
      * nothing about `main`. Without a leader, reads go on, because that log does.

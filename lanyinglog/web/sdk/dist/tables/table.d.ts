@@ -54,10 +54,7 @@ export declare class Table {
     drop(options?: {
         timeout?: number;
     }): Promise<number>;
-    /**
-     * Tells the leader of a drop, for the audit trail. It goes unrecorded if the node is too old, or the client may write
-     * only some rows.
-     */
+    /** Tells the leader of a drop, for the audit trail. It goes unrecorded if the client may write only some rows. */
     private _announceDrop;
     /** Returns the row of `key`, or null. Concurrent gets share requests. */
     get(key: string, options?: ReadOptions): Promise<Row | null>;
