@@ -1,6 +1,6 @@
 """One version's process in `reads`. It starts a cluster, and measures the part that each line of its input names.
 
-All imports come from the version that is measured. So it uses only names that old versions have, too.
+All imports come from the version that is measured. So it uses only names that the previous release has, too.
 """
 
 from __future__ import annotations

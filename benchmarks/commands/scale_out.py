@@ -7,10 +7,9 @@ Two clusters take turns. ``--parts`` selects:
 - ``edges`` runs three edges of two processes each, with 50,000 subscribers in one cluster and 5,000 in the other. Each
   subscriber has its own TCP connection and topic, and sends no pings. In a round, each of 50,000 topics gets a message
   of 100 bytes, in batches of 1,000 and at 5,000 a second. Every delivery is counted.
-- ``unwanted`` runs one edge of two processes with 2,000 subscribers, in this checkout and in version 0.2.0. 250,000
-  messages go to other users, at 25,000 a second. The subscribers have a topic each, and then a wildcard filter each.
-  The edge's idle use is subtracted. A second figure for a child subtracts its use at five messages a second instead,
-  which leaves out the progress pushes.
+- ``unwanted`` runs one edge of two processes with 2,000 subscribers. 250,000 messages go to other users, at 25,000 a
+  second. The subscribers have a topic each, and then a wildcard filter each. The edge's idle use is subtracted. A
+  second figure for a child subtracts its use at five messages a second instead, which leaves out the progress pushes.
 - ``frozen`` measures one publish at a time at the leader, with all edges running and with one stopped by SIGSTOP, each
   after 50,000 messages.
 - ``logs`` sends 2,000,000 messages of 128 bytes from one Python client to four topics, which have a log each in one
@@ -19,19 +18,17 @@ Two clusters take turns. ``--parts`` selects:
 
 from __future__ import annotations
 
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 from statistics import fmean
 from typing import NamedTuple
 
 import lanyinglog
-from benchmarks.harness.revisions import HERE, extract
+from benchmarks.harness.revisions import HERE
 from benchmarks.harness.rounds import format_metrics
 from benchmarks.harness.turns import Log, take_turns
 from benchmarks.measurements import batches_of, single_publishes
@@ -50,7 +47,6 @@ DRIVER_S_MAX = 1_800.0
 LOGS = 4
 PAYLOAD_BYTES = 128
 CHUNK_MESSAGES = 1_024
-RELEASE = "c67188f7"
 UNWANTED_PER_S = 25_000
 LISTENING = {"a topic each": "{}", "a wildcard each": "{}.>"}
 """The filters of the subscribers who want none of the messages, as patterns for their user's topic."""
@@ -73,9 +69,8 @@ class Sizes:
 QUICK = Sizes(rounds=1, subscribers=1_000, edges=2, processes=1, messages=100_000, seconds=0.3, unwanted=50_000)
 
 
-def _started(stack: ExitStack, source: Path | None = None) -> LanyingCluster:
+def _started(stack: ExitStack) -> LanyingCluster:
     cluster = LanyingCluster(stack.enter_context(process_group()))
-    cluster.source = source or cluster.source
     cluster.start_all()
     return cluster
 
@@ -105,8 +100,8 @@ class _WithEdges(NamedTuple):
         return self.cluster.group
 
 
-def _with_edges(stack: ExitStack, sizes: Sizes, subscribers: int, source: Path | None = None) -> _WithEdges:
-    cluster = _started(stack, source)
+def _with_edges(stack: ExitStack, sizes: Sizes, subscribers: int) -> _WithEdges:
+    cluster = _started(stack)
     options = "--processes", str(sizes.processes), "--limit", f"connections_max={sizes.subscribers}"
     ports = {f"e{number}": cluster.start_edge(f"e{number}", *options) for number in range(1, sizes.edges + 1)}
 
@@ -215,11 +210,10 @@ def _unwanted(target: _WithEdges, sizes: Sizes, pattern: str) -> Metrics:
 
 
 def unwanted(sizes: Sizes, log: Log) -> None:
-    """What a message costs at an edge that has subscribers, but none for it: in this checkout and in `RELEASE`."""
+    """What a message costs at an edge that has subscribers, but none for it."""
     sizes = replace(sizes, edges=1, processes=2, subscribers=2 * sizes.listeners)
     with ExitStack() as stack:
-        extract(RELEASE, older := Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-bench-"))))
-        targets = {HERE: _with_edges(stack, sizes, 0), RELEASE: _with_edges(stack, sizes, 0, older)}
+        targets = {HERE: _with_edges(stack, sizes, 0)}
         for name, pattern in LISTENING.items():
             title = f"a message that nobody wants, beside {sizes.listeners:,} subscribers with {name}"
             take_turns(title, targets, partial(_unwanted, sizes=sizes, pattern=pattern), sizes.rounds, log)

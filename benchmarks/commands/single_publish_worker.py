@@ -1,6 +1,6 @@
 """One version's process in `single_publish`. It starts a cluster, and measures a burst for each line of its input.
 
-All imports come from the version that is measured. So it uses only names that old versions have, too.
+All imports come from the version that is measured. So it uses only names that the previous release has, too.
 """
 
 from __future__ import annotations
@@ -20,13 +20,10 @@ import trio
 import trustme
 
 import lanyinglog
+from benchmarks.pace import paced
 from benchmarks.schedule import Schedule, latency_s, now_ns
 from benchmarks.systems.lanyinglog import SYSTEMS
-
-try:
-    from lanyinglog.net.tls.context import TlsFiles, client_context
-except ImportError:  # in older versions `net.tls` is a module
-    from lanyinglog.net.tls import TlsFiles, client_context
+from lanyinglog.net.tls.context import TlsFiles, client_context
 
 PUBLISHES = 512
 """So each burst pays for a transaction that empties the wal."""
@@ -67,8 +64,6 @@ async def _trickle(client: lanyinglog.Client, servers: list[str]) -> list[float]
 
 
 async def _send_when_due(publisher: lanyinglog.Publisher) -> None:
-    from benchmarks.pace import paced  # old versions lack it, and can still be measured without ``--tail``
-
     async for payloads in paced(TRICKLE, len(PAYLOAD)):
         await publisher.send_many("bench", payloads)
 

@@ -6,10 +6,7 @@ import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
-try:
-    from lanyinglog.cli.certificates import CertificateAuthority
-except ImportError:  # `since` runs this program on 0.7.0 too
-    from lanyinglog.cli.provisioning.certificates import CertificateAuthority
+from lanyinglog.cli.certificates import CertificateAuthority
 
 CA_FILE = "ca.pem"
 

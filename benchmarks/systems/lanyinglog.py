@@ -74,8 +74,6 @@ IDLE_TOGETHER = 16
 IDLE_S_MAX = 600.0
 JOBS_TOGETHER = 1_000
 PLANNER_GROUP = "push.planner"
-TOKENS_LEVEL = 13
-"""Tokens work in full from this feature level on."""
 
 
 class LanyingCluster(Cluster):
@@ -449,11 +447,6 @@ class TlsCluster(LanyingCluster):
 
     def start(self, name: str, *more: str) -> None:
         super().start(name, *self.tls_options, f"--cluster={TOPIC}", f"--web-listen=127.0.0.1:{self._web[name]}", *more)
-
-    def start_all(self) -> None:
-        super().start_all()
-        with product.sync.connect(self.servers, tls=self.tls, timeout=ANSWER_S_MAX) as client:
-            self.group.wait(lambda: client.log_info()["level"] >= TOKENS_LEVEL, what="the feature level of tokens")
 
     def _connect(self, timeout: float) -> contextlib.AbstractAsyncContextManager[product.Client]:
         return product.connect(self.servers, tls=self.tls, timeout=timeout)

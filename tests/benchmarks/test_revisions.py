@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from releases import PREVIOUS, RELEASES, Release
+from releases import PREVIOUS
 from support.prerequisites import HISTORY, needs
 
 from benchmarks import cli
@@ -67,9 +67,8 @@ def test_a_revision_without_a_scenario_runs_its_own_code_under_todays_program(mo
 
 
 @needs(HISTORY)
-@pytest.mark.parametrize("release", [RELEASES["0.7.0"], PREVIOUS], ids=lambda release: release.name)
-def test_todays_program_loads_on_the_code_of_a_release(release: Release, tmp_path: Path) -> None:
-    earlier = release.extract(tmp_path / "earlier", "lanyinglog", "benchmarks", "pyproject.toml")
+def test_todays_program_loads_on_the_code_of_the_previous_release(tmp_path: Path) -> None:
+    earlier = PREVIOUS.extract(tmp_path / "earlier", "lanyinglog", "benchmarks", "pyproject.toml")
     checkout = revisions._with_scenario(earlier, "a-later-scenario")
     command = [sys.executable, checkout / "benchmarks", "run", "--help"]
     environment = os.environ | {NO_VENV_VARIABLE: "1"}
