@@ -70,11 +70,10 @@ async def _set_up(session: Session, client: lanyinglog.Client, school: School) -
     private, public = new_key()
     while not session.stopping:
         with suppress(LanyingError):
-            key = await client.ask("key_set", key=KEY, public=public, life_s=2 * CLOCK_STEP_S_MAX, **RIGHTS)
+            await client.ask("key_set", key=KEY, public=public, life_s=2 * CLOCK_STEP_S_MAX, **RIGHTS)
             acks = await client.publish_batch([one for name in USERS for one in addition(ROOMS[LOBBY], name, SPEAKER)])
-            if key.get("rooms"):  # a new cluster takes a moment to reach the feature level
-                school.acked_seq = acks[-1].seq
-                return private
+            school.acked_seq = acks[-1].seq
+            return private
         await session.sleep(RETRY_S)
     return None
 
