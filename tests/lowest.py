@@ -21,7 +21,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-USERS_EXTRAS = ("metrics", "sql", "s3")
+USERS_EXTRAS = ("sql", "s3")
 
 
 def lowest_versions(pyproject: str) -> dict[str, str]:

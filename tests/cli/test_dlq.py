@@ -20,7 +20,6 @@ from support.waiting import until
 from lanyinglog import sync
 from lanyinglog.cli import program
 from lanyinglog.client.consumer import outcomes
-from lanyinglog.errors import BadRequest
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.wire.groups import AckKind, AckRange
 
@@ -76,16 +75,7 @@ def token_with(cluster: Cluster, directory: Path, *rights: str) -> str:
     return run("token", str(key), "anna", "--server", cluster.server).out.decode().strip()
 
 
-@pytest.mark.parametrize("unknown", [(), ("letters_redrive_seqs", "letters_drop_seqs")], ids=["current", "released"])
-def test_only_the_selected_dead_letters_are_redriven_or_dropped(dlq, monkeypatch, unknown) -> None:
-    real_ask = sync.Client.ask
-
-    def ask(client, verb, **arguments):
-        if verb in unknown:
-            raise BadRequest(f"lanyinglog 0.8.0 has no operation {verb!r}")
-        return real_ask(client, verb, **arguments)
-
-    monkeypatch.setattr(sync.Client, "ask", ask)
+def test_only_the_selected_dead_letters_are_redriven_or_dropped(dlq) -> None:
     assert dlq("reasons") == [{"letters": 8, "pattern": IBAN}, {"letters": 4, "pattern": VAT}]
     assert dlq("redrive", "--reason", "vat")[0]["failed"] == 4
     assert dlq("reasons") == [{"letters": 8, "pattern": IBAN}]
@@ -116,7 +106,7 @@ def test_pages_go_beyond_the_seqs_of_group_info(dlq, monkeypatch) -> None:
     monkeypatch.setattr(sync.Client, "ask", ask)
     assert dlq("list", "--limit=5") == everything[:5]
     assert dlq("list", f"--after={everything[4]['seq']}") == everything[5:]
-    assert dlq("drop", "--seq=1")[0]["selected"] == 0
+    assert dlq("drop", "--seq=1", code=2) == []
     assert dlq("drop", f"--seq={everything[9]['seq']}")[0]["letters"] == 11
 
 

@@ -77,7 +77,6 @@ def test_a_run_that_no_worker_could_read_is_not_opened() -> None:
 
 @pytest.mark.parametrize("invalid", INVALID_HEADERS, ids=repr)
 def test_a_worker_gets_a_run_without_its_invalid_headers(invalid: bytes) -> None:
-    """Workers of earlier releases would end at them."""
     valid = codec.pack({"a": "b"})
     opened = DecodedRun(run_with_headers("t", [valid, invalid], key=b"k")).for_workers()
     assert opened.extract(0, 2) == run_with_headers("t", [valid, b""], key=b"k")

@@ -11,7 +11,7 @@ from support.encoded_runs import OutgoingMessage, encode_run
 from support.log_cluster import log_cluster
 
 from lanyinglog.diagnostics.state_checks import StateComparison
-from lanyinglog.errors import BadRequest, Busy
+from lanyinglog.errors import Busy
 from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.format.comparison import StateChecksum
 from lanyinglog.format.results import Stored
@@ -82,21 +82,21 @@ async def test_a_difference_is_found_before_and_after_it_is_written(part):
         assert await compare(cluster) == expected
 
 
-async def test_an_old_node_and_one_that_lags_are_named_and_are_no_failure():
-    async def old(index):
-        raise BadRequest("unknown operation")
+async def test_a_busy_node_and_one_that_lags_are_named_and_are_no_failure():
+    async def busy(index):
+        raise Busy("it is busy")
 
     async def lagging(index):
         return StateChecksum(1)
 
     async with log_cluster() as cluster:
         applied = cluster.leader.core.applier.machine.applied
-        assert await compare(cluster, n4=old, n5=lagging) == [
+        assert await compare(cluster, n4=busy, n5=lagging) == [
             (None, True, f"n1, n2, n3 {AGREE}"),
-            ("n4", True, "not compared: it runs 0.7.0 or an earlier release"),
+            ("n4", True, "not compared: it is busy"),
             ("n5", True, f"not compared: it has applied 1 of {applied} entries"),
         ]
-        assert [node for node, _, _ in await compare(cluster, n2=old, n3=lagging)] == ["n2", "n3"]
+        assert [node for node, _, _ in await compare(cluster, n2=busy, n3=lagging)] == ["n2", "n3"]
 
 
 async def test_requests_are_limited_and_leave_nothing_behind():

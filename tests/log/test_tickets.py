@@ -230,7 +230,7 @@ def test_readers_see_nothing_that_is_not_committed() -> None:
     cluster.isolate("n1")
     cluster.submit("n1", batch(1, 1))
     cluster.settle()
-    assert cluster["n1"].core.replica.journal.last_index == 4
+    assert cluster["n1"].core.replica.journal.last_index == 4 + 1
     assert cluster["n1"].core.applier.tail.last_seq == 0
 
 
@@ -243,11 +243,11 @@ def test_no_more_entries_are_in_flight_than_the_limit(monkeypatch: pytest.Monkey
     for number in range(1, 7):
         tickets.append(cluster.submit("n1", batch(number, 1)))
         cluster.settle()
-    assert cluster["n1"].last_index == 3 + 2
+    assert cluster["n1"].last_index == 4 + 2
     cluster.heal()
     cluster.tick(1.5)
     assert [result_of(ticket).first_seq for ticket in tickets] == [1, 2, 3, 4, 5, 6]  # type: ignore[union-attr]
-    assert cluster["n1"].last_index == 3 + 3, "four batches in one entry"
+    assert cluster["n1"].last_index == 4 + 3, "four batches in one entry"
 
 
 def test_a_little_waits_for_the_entry_in_flight_and_leaves_in_the_turn_that_applies_it() -> None:
@@ -276,7 +276,7 @@ def test_much_does_not_wait_for_the_entry_in_flight(monkeypatch: pytest.MonkeyPa
     cluster.settle()
     cluster.submit("n1", batch(2, 1, bytes(1 << 10)))
     cluster.settle()
-    assert cluster["n1"].last_index == 3 + 2
+    assert cluster["n1"].last_index == 4 + 2
 
 
 def test_a_batch_proposed_in_the_turn_that_ends_leadership_is_refused_for_certain() -> None:
@@ -287,4 +287,4 @@ def test_a_batch_proposed_in_the_turn_that_ends_leadership_is_refused_for_certai
     ticket = cluster.submit("n1", batch(1, 1))
     cluster.turn("n1")
     assert isinstance(result_of(ticket), NotLeader)
-    assert cluster["n1"].last_index == 3
+    assert cluster["n1"].last_index == 4

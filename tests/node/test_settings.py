@@ -62,16 +62,7 @@ def test_what_the_command_line_shows_is_not_a_nodes_certificate(tmp_path: Path) 
     config = load_node_config(_file(tmp_path, ALL_TLS), environ={**exported, "LANYINGLOG_NODE_TLS_CERT": "/n1.pem"})
     assert config.tls == TlsFiles(Path("/n1.pem"), tmp_path / "k", tmp_path / "a")
     with pytest.raises(ConfigError, match=r"or set tls_cert \(LANYINGLOG_NODE_TLS_CERT\)"):
-        load_node_config(_file(tmp_path, "client_listen = '10.0.0.1:1'"))
-
-
-def test_a_node_that_could_not_start_without_them_takes_the_variables_of_the_command_line(tmp_path: Path) -> None:
-    exported = {f"LANYINGLOG_TLS_{name}": f"/{name}" for name in ("CERT", "KEY", "CA")}
-    config = load_node_config(_file(tmp_path, "client_listen = '10.0.0.1:1'"), environ=exported)
-    assert config.tls == TlsFiles(Path("/CERT"), Path("/KEY"), Path("/CA"))
-    assert config.sources["tls_cert"] == "LANYINGLOG_TLS_CERT"
-    config = load_node_config(_file(tmp_path, "tls_ca = 'a'"), environ=exported)
-    assert config.tls == TlsFiles(Path("/CERT"), Path("/KEY"), tmp_path / "a")
+        load_node_config(_file(tmp_path, "client_listen = '10.0.0.1:1'"), environ=exported)
 
 
 def test_a_node_knows_what_gave_each_value(tmp_path: Path) -> None:

@@ -7,20 +7,21 @@ from dataclasses import replace
 import pytest
 from support.encoded_runs import encode_columns
 
-from lanyinglog.errors import NoLeader, ProtocolError
+from lanyinglog.errors import NoLeader, ProtocolError, UnsupportedVersion
 from lanyinglog.format import codec
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.results import Item
+from lanyinglog.log.remote.feed_encoder import FeedEncoder
 from lanyinglog.log.remote.follower import RESUME_S_MAX, FeedFollower
 from lanyinglog.log.remote.run_columns import in_columns
 from lanyinglog.log.remote.source import ACCESS, GROUPS, PURGES
 from lanyinglog.wire.codec import from_frame
-from lanyinglog.wire.feed import FeedRows, FeedState
+from lanyinglog.wire.feed import FeedRows, FeedState, Follow
 from lanyinglog.wire.frames import FrameDecoder
 from lanyinglog.wire.replies import encode_push
 
 FIRST, RESTORED = (Era(1, 1),), (Era(1, 1), Era(2, 4))
-STATE = FeedState(FIRST, 20, 9, 1, 10, 10, silent_us=0, echo_us=0, values={"wall": [0, 0, 0, [], 0.0]})
+STATE = FeedState(FIRST, 20, 16, 1, 10, 10, silent_us=0, echo_us=0, values={"wall": [0, 0, 0, [], 0.0]})
 RUN = encode_columns("a", [b"x"])
 
 
@@ -109,3 +110,14 @@ def test_frames_that_have_waited_in_a_buffer_do_not_end_a_cut_off():
 def test_after_a_long_outage_the_feed_begins_at_the_end():
     follower = begin(FeedFollower("main"))
     assert [follower.follow(now).after for now in (RESUME_S_MAX - 1, RESUME_S_MAX)] == [10, None]
+
+
+def test_an_edge_refuses_the_feed_of_a_node_below_the_floor():
+    with pytest.raises(NoLeader, match="feature level 15: upgrade the nodes first"):
+        begin(FeedFollower("main"), replace(STATE, level=15))
+
+
+@pytest.mark.parametrize("level", [None, 15])
+def test_a_node_refuses_an_edge_below_the_floor(level):
+    with pytest.raises(UnsupportedVersion, match="upgrade the edge"):
+        FeedEncoder(1, Follow(level=level), None, 0)

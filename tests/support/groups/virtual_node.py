@@ -13,13 +13,9 @@ from session.harness import open_sessions
 
 import lanyinglog
 from lanyinglog.client.consumer.inflight import InflightJobs
+from lanyinglog.client.network import connection
 from lanyinglog.format.lineage import Era
 from support.memory_service import MemoryLease, MemoryLogService
-
-try:
-    from lanyinglog.client.network import connection
-except ImportError:  # `workloads` also runs this file on release 0.8.0
-    from lanyinglog.client import connection
 
 TOPIC = GROUP = "jobs"
 

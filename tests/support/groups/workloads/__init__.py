@@ -7,5 +7,5 @@
 | `bounds` | checks a history against the rules for retries, pauses and P12 |
 | `figures`, `__main__` | compare two versions of the product |
 
-All but `__main__` also run on the code of earlier releases, from 0.8.0 on.
+All but `__main__` also run on the code of the previous release.
 """

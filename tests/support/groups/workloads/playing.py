@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 import random
 from collections import deque
@@ -125,12 +124,9 @@ class _Programs:
         await jobs.run(handler, concurrency=self._load.workers[worker].slots)
 
     async def _take_batches(self, worker: int, jobs) -> None:
-        options = {}
-        if "split_after" in inspect.signature(jobs.next_batch).parameters:  # 0.9.0 and earlier lack it
-            options["split_after"] = self._load.split_after
         with suppress(StopAsyncIteration):
             while True:
-                batch = await jobs.next_batch(self._load.batch_limit, **options)
+                batch = await jobs.next_batch(self._load.batch_limit, split_after=self._load.split_after)
                 await self._end_batch(jobs, batch, await self._call(worker, batch))
 
     async def _end_batch(self, jobs, batch: list, call: Call) -> None:
