@@ -21,10 +21,6 @@ markdown_extensions:
       slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } } # the anchors of GitHub
 plugins:
   - search
-# Messages of released programs name these pages, which only refer to others.
-not_in_nav: |
-  docs/security.md
-  docs/settings.md
 nav:
   - Home: README.md
   - Contents: docs/README.md
@@ -94,7 +90,6 @@ nav:
           - docs/archive.md
           - docs/erasure.md
           - docs/upgrading.md
-          - docs/older-releases.md
       - Growing:
           - docs/membership.md
           - docs/zones.md

@@ -39,8 +39,7 @@ def test_renewing_replaces_only_the_generated_part_and_the_site_adds_no_copy():
 def test_the_index_links_to_every_page():
     docs = ROOT / "docs"
     linked = {docs / link for link in re.findall(r"^- \[.*\]\((.*)\)", site_page("README.md"), re.M)}
-    redirects = {docs / "security.md", docs / "settings.md"}
-    assert set(docs.rglob("*.md")) - linked == {docs / "README.md", *redirects}
+    assert set(docs.rglob("*.md")) - linked == {docs / "README.md"}
 
 
 def test_commands_have_their_visible_options_variables_and_output():

@@ -228,11 +228,6 @@ def test_the_variable_holds_the_feature_level(guide: Guide) -> None:
     until(client.log_info, lambda log: log["level"] == level)
 
 
-@follows("older-releases.md")
-def test_the_settings_of_an_open_web_port_are_valid(guide: Guide) -> None:
-    assert guide.check_node_settings(guide.take("web_open")).startswith("ok")
-
-
 @follows("membership.md")
 def test_nodes_join_with_and_without_a_directory_and_leave(guide: Guide) -> None:
     guide.start_three_nodes()
