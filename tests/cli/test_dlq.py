@@ -106,7 +106,7 @@ def test_pages_go_beyond_the_seqs_of_group_info(dlq, monkeypatch) -> None:
     monkeypatch.setattr(sync.Client, "ask", ask)
     assert dlq("list", "--limit=5") == everything[:5]
     assert dlq("list", f"--after={everything[4]['seq']}") == everything[5:]
-    assert dlq("drop", "--seq=1", code=2) == []
+    assert dlq("drop", "--seq=1", code=1) == []
     assert dlq("drop", f"--seq={everything[9]['seq']}")[0]["letters"] == 11
 
 
