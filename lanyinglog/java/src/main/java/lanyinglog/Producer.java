@@ -15,16 +15,10 @@ final class Producer {
     /** By log. */
     private final Map<String, Long> nextNumbers = new TreeMap<>();
     private String name;
-    /** Nodes of 0.4.0 and earlier know no numbers, so each batch needs a name of its own. */
-    private boolean isNumbered = true;
 
     Producer(Transport transport) {
         this.transport = transport;
         restart();
-    }
-
-    boolean isNumbered() {
-        return isNumbered;
     }
 
     /** Must follow a failure that may have used up a number, or may yet. */
@@ -37,9 +31,9 @@ final class Producer {
     JsonObject store(byte[] body, long deadlineMs) {
         StringJoiner target = new StringJoiner(",", "/v1/messages?batch=", "");
         nextNumbers.forEach((log, number) -> target.add(log + ":" + number));
-        Operation operation = new Operation("POST", isNumbered ? target.toString() : "/v1/messages", deadlineMs);
+        Operation operation = new Operation("POST", target.toString(), deadlineMs);
         operation.body = body;
-        operation.header("Idempotency-Key", isNumbered ? name : UUID.randomUUID().toString());
+        operation.header("Idempotency-Key", name);
         try {
             JsonObject stored = transport.call(operation);
             advance(Json.log(stored));
@@ -48,12 +42,7 @@ final class Producer {
             advance(conflict.log);
             throw conflict;
         } catch (LanyingException error) {
-            if (error.status == 400 && error.getMessage().startsWith("unknown parameter") && isNumbered) {
-                isNumbered = false;
-                if (error.isDefinite()) {
-                    return store(body, deadlineMs);
-                }
-            } else if (error.code().matches("producer_unknown|batch_out_of_order") && hasAdvanced()) {
+            if (error.code().matches("producer_unknown|batch_out_of_order") && hasAdvanced()) {
                 restart(); // the log has forgotten this producer, or was restored, so it has no attempt of this batch
                 return store(body, deadlineMs);
             } else if (error.code().equals("unverifiable_condition")) {

@@ -137,7 +137,7 @@ final class Publisher {
         }
         boolean concernsAll = failure.status == 401 || calls.get(calls.size() - 1).deadlineMs <= Threads.nowMs();
         boolean canSplit = calls.size() > 1 && !concernsAll
-            && (failure.isDefinite() || producer.isNumbered() && failure.status / 100 == 4);
+            && (failure.isDefinite() || failure.status / 100 == 4);
         boolean isInDoubt = !failure.isDefinite();
         for (Pending call : calls) {
             LanyingException own = canSplit ? store(Collections.singletonList(call)) : failure;

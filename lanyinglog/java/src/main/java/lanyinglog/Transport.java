@@ -287,9 +287,6 @@ final class Transport {
         operation.isDefinite &= operation.isRead() || Json.text(problem, "outcome").equals("definite");
         String code = Json.text(problem, "error");
         String message = Json.text(problem, "detail");
-        if (message.contains("unknown field 'increment'")) { // the words of releases before increments
-            message += ". Increments need an upgrade of all nodes and edges";
-        }
         return code.equals("conflict") ? new Conflict(message, operation.isDefinite, problem)
             : new LanyingException(code, message, operation.isDefinite, status, null);
     }

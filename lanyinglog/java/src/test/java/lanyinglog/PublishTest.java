@@ -140,18 +140,6 @@ public class PublishTest extends Fixture {
     }
 
     @Test
-    public void aNodeThatKnowsNoNumbersGetsAKeyForEachRequest() throws Exception {
-        client.publishOnce("k", "t", "a");
-        assertEquals("k null", node.next().store(1).batch());
-        client.publish("t", "b");
-        node.next().answer(400, "{'error': 'bad_request', 'outcome': 'definite', 'detail': 'unknown parameter'}");
-        ScriptedNode.Asked again = node.next().store(2);
-        client.publish("t", "c");
-        assertEquals("POST /v1/messages", again.line);
-        assertNotEquals(again.batch(), node.next().batch());
-    }
-
-    @Test
     public void aSilentServerIsSkippedAndASlowLinkGetsTime() {
         Servers servers = new Servers(Arrays.asList("a", "b", "c"), Servers.SILENCE_MS_MIN);
         Servers.Choice first = servers.current();
