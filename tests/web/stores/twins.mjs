@@ -103,6 +103,7 @@ export class MemoryCluster {
       token,
       state: { name: "connected", cause: null },
       onState() {},
+      onAttempts() {},
       wake() {},
       close: () => (client.state = { name: "closed", cause: null }),
       publishOnce: async (name, [[topic, text, { headers }]]) => {
