@@ -81,11 +81,10 @@ def python() -> Facts:
     facts |= members("an error", lanyinglog.LanyingError("message"))
     timing, _ = typing.get_args(typing.get_type_hints(lanyinglog.connect)["timing"])
     facts |= {f"python Timing({field.name})": "" for field in dataclasses.fields(timing)}
-    if "lanyinglog token" in program.commands():
-        tokens = import_module("lanyinglog.access.tokens")
-        for name, function in inspect.getmembers(tokens, inspect.isfunction):
-            if not name.startswith("_") and function.__module__ == tokens.__name__:
-                facts |= signature(f"python lanyinglog.access.tokens.{name}", function)
+    tokens = import_module("lanyinglog.access.tokens")
+    for name, function in inspect.getmembers(tokens, inspect.isfunction):
+        if not name.startswith("_") and function.__module__ == tokens.__name__:
+            facts |= signature(f"python lanyinglog.access.tokens.{name}", function)
     return facts
 
 
@@ -142,8 +141,6 @@ def settings() -> Facts:
 
 def settings_of(command: str) -> Facts:
     """The same for the file of an edge or a pusher."""
-    if f"lanyinglog {command}" not in program.commands():
-        return {}
     prefix = f"setting of {command} "
     recorded = recorded_in("surface.txt")
     keys = {name.removeprefix(prefix) for name in recorded if name.startswith(prefix)}

@@ -1,6 +1,6 @@
 """A public surface as flat facts, one a line: ``python Client.publish(key) default = None``.
 
-A fact has a name, and may have a value. Later releases may add facts, but must keep each name and each value.
+A fact has a name, and may have a value. Today's code may add facts. Any other difference needs a step (`differences`).
 """
 
 from __future__ import annotations
@@ -22,15 +22,14 @@ def from_text(text: str) -> Facts:
     return {name: value for name, _, value in (line.partition(" = ") for line in text.splitlines())}
 
 
+def record() -> Path:
+    """The folder of the one release whose surface is recorded."""
+    (surface,) = RELEASES.glob("*/surface.txt")
+    return surface.parent
+
+
 def recorded_in(file: str) -> Facts:
-    """The facts of all releases that have such a file."""
-    return from_text("".join(path.read_text() for path in sorted(RELEASES.glob(f"*/{file}"))))
-
-
-def not_yet_recorded(facts: Facts, file: str) -> Facts:
-    """The tests hold today's code to every release, so a record need not repeat an earlier one."""
-    known = {line for path in RELEASES.glob(f"*/{file}") for line in path.read_text().splitlines()}
-    return from_text("\n".join(set(as_text(facts).splitlines()) - known))
+    return from_text((record() / file).read_text())
 
 
 def broken(recorded: Facts, today: Facts) -> dict[str, str]:

@@ -27,9 +27,8 @@ def javascript(package: Path = PACKAGE) -> Facts:
         "lanyinglog in React Native": sdk / entries["."]["react-native"],
         "lanyinglog/mini": sdk / entries["./mini"]["default"],
         "lanyinglog-mini.js": package / "web/lanyinglog-mini.js",
+        "lanyinglog/stores": sdk / entries["./stores"]["default"],
     }
-    if "./stores" in entries:
-        builds["lanyinglog/stores"] = sdk / entries["./stores"]["default"]
     return shape("javascript package exports", entries) | _printed(
         "node", "exports.mjs", json.dumps(builds, default=str)
     )

@@ -1,7 +1,6 @@
 """The part of the public surface that takes a cluster: objects of the clients, JSON, HTTP, frames and metrics.
 
-The same tour runs on every release, so it leaves out what a release does not have. If today's release lacks it, the
-recorded facts about it are missing.
+The tour leaves out a command or flag that today's code lacks. The recorded facts about it are then missing.
 """
 
 from __future__ import annotations
@@ -97,8 +96,7 @@ def _cluster() -> Iterator[tuple[dict[str, Node], str]]:
             flags = ["--id", name, "--data", name, "--peers", peers, "--client-listen", node.client]
             # n1 is elected soon, and a busy machine does not make the others begin an election during the tour.
             flags += ["--metrics-listen", node.metrics, "--election-timeout", "1" if name == "n1" else "30"]
-            if program.has_flag("node", "--web-listen"):
-                flags += ["--web-listen", node.web, "--web-open"]
+            flags += ["--web-listen", node.web, "--web-open"]
             stack.enter_context(program.node(*flags, log=Path(f"{name}.log")))
         with lanyinglog.sync.connect([node.client for node in nodes.values()], timeout=60) as client:
             client.publish("first", b"")
@@ -110,9 +108,8 @@ def tour() -> Facts:
     with _cluster() as (nodes, name):
         leader, facts = nodes[name], Facts()
         facts |= asyncio.run(_async_objects(leader.client)) | _blocking_objects(leader.client)
-        facts |= wire.frames(leader.client, leader.peer, public_key())
-        if program.has_flag("node", "--web-listen"):
-            facts |= _routes(leader.web) | javascript(leader.web, "client.mjs", leader.client)
+        facts |= wire.frames(leader.client, public_key())
+        facts |= _routes(leader.web) | javascript(leader.web, "client.mjs", leader.client)
         facts |= metrics(leader.metrics) | _commands(leader.client, name)
         first_line = json.loads(Path(f"{name}.log").read_text().partition("\n")[0])
     return facts | {f"event field {key}": "" for key in first_line.keys() & {"event", "level", "timestamp"}}
@@ -132,13 +129,12 @@ async def _async_objects(server: str) -> Facts:
         async with client.subscribe("python") as found["Subscription"]:
             found["Message"] = await anext(found["Subscription"])
         (found["TopicStat"],) = await client.topics("python")
-        if hasattr(client, "work"):
-            found["Later"] = await client.publish_later("python", b"6", delay=600)
-            async with client.work("python", "python") as jobs:
-                found["Jobs"], found["Job"] = jobs, await anext(jobs)
-                async with jobs.transaction(found["Job"]) as found["Transaction"]:
-                    found["Transaction"].publish("python.done", b"7")
-                (await anext(jobs)).reject("for the list of dead letters")
+        found["Later"] = await client.publish_later("python", b"6", delay=600)
+        async with client.work("python", "python") as jobs:
+            found["Jobs"], found["Job"] = jobs, await anext(jobs)
+            async with jobs.transaction(found["Job"]) as found["Transaction"]:
+                found["Transaction"].publish("python.done", b"7")
+            (await anext(jobs)).reject("for the list of dead letters")
         facts = shape("python Client.status()", await client.status())
         facts |= shape("python Client.log_info()", await client.log_info())
     return facts | {fact: value for name, one in found.items() for fact, value in members(name, one).items()}
@@ -153,11 +149,10 @@ def _blocking_objects(server: str) -> Facts:
             found["Pending"] = found["Publisher"].send("blocking", b"2")
         with client.subscribe("blocking") as found["Subscription"]:
             next(found["Subscription"])
-        if hasattr(client, "work"):
-            with client.work("blocking", "blocking") as jobs:
-                found["Jobs"], found["Job"] = jobs, next(jobs)
-                with jobs.transaction(found["Job"]) as found["Transaction"]:
-                    found["Transaction"].publish("blocking.done", b"3")
+        with client.work("blocking", "blocking") as jobs:
+            found["Jobs"], found["Job"] = jobs, next(jobs)
+            with jobs.transaction(found["Job"]) as found["Transaction"]:
+                found["Transaction"].publish("blocking.done", b"3")
         return {fact: value for name, one in found.items() for fact, value in members(f"sync.{name}", one).items()}
 
 

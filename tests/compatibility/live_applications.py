@@ -1,4 +1,4 @@
-"""The steps that `live_services` adds for a release with rooms, history, presence, conditions, logins and templates."""
+"""The steps that `live_services` adds for rooms, history, presence, conditions, logins and templates."""
 
 from __future__ import annotations
 

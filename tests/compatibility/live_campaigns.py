@@ -1,4 +1,4 @@
-"""The steps that `live_services` adds for a release with keys for campaigns, strict categories and numbered batches."""
+"""The steps that `live_services` adds for keys for campaigns, strict categories and numbered batches."""
 
 from __future__ import annotations
 

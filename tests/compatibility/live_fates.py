@@ -1,4 +1,4 @@
-"""The steps that `live_services` adds for a release that tells a message's fate, and selects dead letters."""
+"""The steps that `live_services` adds for a message's fate, and for selections of dead letters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps that `live_services` adds for a release with increments, and with nodes that compare their histories."""
+"""The steps that `live_services` adds for increments, and for nodes that compare their histories."""
 
 from __future__ import annotations
 

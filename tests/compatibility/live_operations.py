@@ -1,4 +1,4 @@
-"""The steps that `live_services` adds for a release with an audit trail, rows that expire and a continuous archive."""
+"""The steps that `live_services` adds for an audit trail, rows that expire and a continuous archive."""
 
 from __future__ import annotations
 

@@ -19,11 +19,6 @@ from compatibility import (
     live_sums,
     live_webhook_state,
     program,
-    stored_applications,
-    stored_campaigns,
-    stored_fates,
-    stored_increments,
-    stored_operations,
     stored_services,
     wire,
 )
@@ -139,8 +134,6 @@ a group still lists a worker that has left."""
 
 
 def tour() -> Facts:
-    if not stored_services.IN_RELEASE:
-        return {}
     node, peer, web, mqtt, metrics, edge, edge_web, edge_metrics, pusher_metrics = program.free_addresses_with_offset(9)
     Path("secret").write_text("only for this tour")
     Path("secret").chmod(0o600)
@@ -164,24 +157,17 @@ def tour() -> Facts:
         for line in _COMMANDS.strip().splitlines():
             found = live.output(_with_ids(line, ids), "--server", node)
             facts |= {name.replace(ids["BROADCAST"], "BROADCAST"): value for name, value in found.items()}
-        if stored_applications.IN_RELEASE:
-            assert program.run("key", "set", "services", "--change-rooms", "--server", node).code == 0
-            found = _routes(web, token, ids, live_applications.REQUESTS)
-            facts |= {name.replace("POST /v1/messages", "POST /v1/messages in conflict"): found[name] for name in found}
-            facts |= live_applications.tour(node)
-        if stored_operations.IN_RELEASE:
-            facts |= _routes(web, token, ids, live_operations.REQUESTS) | live_operations.tour(node, metrics)
-        if stored_campaigns.IN_RELEASE:
-            facts |= _routes(web, token, ids, live_campaigns.REQUESTS) | live_campaigns.tour(node, web, token)
-        if stored_increments.IN_RELEASE:
-            facts |= live_increments.tour(node, web, token)
-        if live_sums.IN_RELEASE:
-            facts |= _routes(web, token, ids, live_sums.REQUESTS) | live_sums.tour(node)
-        if stored_fates.IN_RELEASE:
-            facts |= live_fates.tour(node, web, token)
-            facts |= _routes(web, token, ids, live_fates.REQUESTS)
-        if live_webhook_state.IN_RELEASE:
-            facts |= live_webhook_state.tour(node)
+        assert program.run("key", "set", "services", "--change-rooms", "--server", node).code == 0
+        found = _routes(web, token, ids, live_applications.REQUESTS)
+        facts |= {name.replace("POST /v1/messages", "POST /v1/messages in conflict"): found[name] for name in found}
+        facts |= live_applications.tour(node)
+        facts |= _routes(web, token, ids, live_operations.REQUESTS) | live_operations.tour(node, metrics)
+        facts |= _routes(web, token, ids, live_campaigns.REQUESTS) | live_campaigns.tour(node, web, token)
+        facts |= live_increments.tour(node, web, token)
+        facts |= _routes(web, token, ids, live_sums.REQUESTS) | live_sums.tour(node)
+        facts |= live_fates.tour(node, web, token)
+        facts |= _routes(web, token, ids, live_fates.REQUESTS)
+        facts |= live_webhook_state.tour(node)
     return {name: value for name, value in facts.items() if not _TIMING.search(name)}
 
 

@@ -1,4 +1,4 @@
-"""The steps that `live_services` adds for a release that tells an increment's sum, and gives jobs to free slots."""
+"""The steps that `live_services` adds for an increment's sum, and for jobs that go to free slots."""
 
 from __future__ import annotations
 
@@ -7,9 +7,6 @@ import msgpack
 from compatibility import live, wire
 from compatibility.facts import Facts
 
-import lanyinglog
-
-IN_RELEASE = tuple(map(int, lanyinglog.__version__.split(".")[:2])) >= (0, 8)
 REQUESTS = """
 POST /v1/tables/numbers/orders?increment=2
 POST /v1/tables/numbers/orders?increment=-9&min=0

@@ -1,13 +1,10 @@
-"""The steps that `live_services` adds for a release whose ``fate`` tells the state of a webhook."""
+"""The steps that `live_services` adds for the state of a webhook that ``fate`` tells."""
 
 from __future__ import annotations
 
 from compatibility import live, program
 from compatibility.facts import Facts
 
-import lanyinglog
-
-IN_RELEASE = tuple(map(int, lanyinglog.__version__.split(".")[:2])) >= (0, 10)
 _SET_UP = """
 webhook add waiting https://receiver.invalid/ --filter waiting
 webhook pause waiting

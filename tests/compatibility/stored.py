@@ -10,11 +10,12 @@ import signal
 import socket
 import tarfile
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import jwt
 from compatibility import (
     program,
     stored_applications,
@@ -25,6 +26,8 @@ from compatibility import (
     stored_services,
     wire,
 )
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from support.waiting import until
 
 import lanyinglog
@@ -41,24 +44,16 @@ _GROUP_KEYS = ("options", "paused", "acked", "failed", "letters", "letter_seqs",
 
 def private_key() -> Any:
     """A key for these tests alone, which everybody can make."""
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey  # not every release needs it
-
     return Ed25519PrivateKey.from_private_bytes(bytes(32))
 
 
 def token(key: str, user: str, cluster: str, issued_at: int) -> str:
-    import jwt
-
     claims = {"iss": key, "aud": cluster, "sub": user, "iat": issued_at, "exp": issued_at + KEY_LIFE_S}
     return jwt.encode(claims, private_key(), "EdDSA")
 
 
 def public_key() -> str:
-    """Its public half as PEM, or nothing for a release without tokens."""
-    if not hasattr(lanyinglog.sync.Client, "work"):
-        return ""
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
+    """Its public half as PEM."""
     pem: bytes = private_key().public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     return pem.decode()
 
@@ -66,12 +61,10 @@ def public_key() -> str:
 # ------------------------------------------------------------------------------------------------------------ reading
 def contents(client: Any, *, last_seq: float) -> dict[str, Any]:
     """What a blocking client finds in the log, up to ``last_seq``, as JSON."""
-    if not stored_services.IN_RELEASE:
-        return _log_contents(client, last_seq)
     found = _log_contents(client.log("main"), last_seq)
     found["logs"] = {log.name: _log_contents(client.log(log.name), math.inf) for log in client.logs()}
-    found |= stored_applications.contents(client) if stored_applications.IN_RELEASE else {}
-    found |= stored_campaigns.contents(client) if stored_campaigns.IN_RELEASE else {}
+    found |= stored_applications.contents(client)
+    found |= stored_campaigns.contents(client)
     return found | stored_services.contents(client)
 
 
@@ -90,10 +83,9 @@ def _messages(client: Any, last_seq: float) -> dict[str, Any]:
 def _log_contents(client: Any, last_seq: float) -> dict[str, Any]:
     found, info = _messages(client, last_seq), client.log_info()
     found["log"] = {key: info[key] for key in _LOG_KEYS}
-    if hasattr(client, "work"):
-        groups = {row["group"]: client.ask("group_info", group=row["group"]) for row in client.ask("groups")["rows"]}
-        found["groups"] = {name: {key: info[key] for key in _GROUP_KEYS} for name, info in groups.items()}
-    if hasattr(client, "work") and info.get("log", "main") == "main":
+    groups = {row["group"]: client.ask("group_info", group=row["group"]) for row in client.ask("groups")["rows"]}
+    found["groups"] = {name: {key: info[key] for key in _GROUP_KEYS} for name, info in groups.items()}
+    if info.get("log", "main") == "main":
         found["keys"] = {row["key"]: row for row in client.ask("keys")["rows"]}
     return found
 
@@ -104,54 +96,43 @@ def write() -> dict[str, bytes]:
     with program.workplace(), ExitStack() as until_killed:
         server, peer, mqtt = program.free_addresses_with_offset(3)
         flags = ["--id", "n1", "--data", "data", "--client-listen", server, "--peer-listen", peer]
-        flags += ["--mqtt-listen", mqtt, "--mqtt-open"] if stored_services.IN_RELEASE else []
+        flags += ["--mqtt-listen", mqtt, "--mqtt-open"]
         with program.node(*flags, log=Path("node.log")):
             with lanyinglog.sync.connect(server) as client:
                 _write_messages(client)
-            if stored_operations.IN_RELEASE:
-                stored_operations.archive(server)
-            notes = stored_services.write(server, mqtt, until_killed) if stored_services.IN_RELEASE else {}
-            notes |= stored_applications.write(server, public_key()) if stored_applications.IN_RELEASE else {}
-            if stored_operations.IN_RELEASE:
-                stored_operations.write(server, public_key())
-            if stored_campaigns.IN_RELEASE:
-                stored_campaigns.write(server, public_key())
+            stored_operations.archive(server)
+            notes = stored_services.write(server, mqtt, until_killed)
+            notes |= stored_applications.write(server, public_key())
+            stored_operations.write(server, public_key())
+            stored_campaigns.write(server, public_key())
             with lanyinglog.sync.connect(server) as client:
-                if hasattr(client, "work"):
-                    notes |= _write_groups(client)
-                    _write_keys(client)
-                if stored_applications.IN_RELEASE:
-                    wire.delay_as(token("web", "anna", program.CLUSTER, int(time.time())), server, b"chat.anna")
-                if stored_increments.IN_RELEASE:
-                    stored_increments.write(server)
-                    notes["own_names"] = publish_own_names(server, program.CLUSTER)
-                if stored_fates.IN_RELEASE:
-                    notes["traced"] = stored_fates.write(server, client)
-                if stored_operations.IN_RELEASE:
-                    notes["audit"] = stored_operations.audit_trails(client)
+                notes |= _write_groups(client)
+                _write_keys(client)
+                wire.delay_as(token("web", "anna", program.CLUSTER, int(time.time())), server, b"chat.anna")
+                stored_increments.write(server)
+                notes["own_names"] = publish_own_names(server, program.CLUSTER)
+                notes["traced"] = stored_fates.write(server, client)
+                notes["audit"] = stored_operations.audit_trails(client)
                 found = contents(client, last_seq=math.inf)  # first, because entries stay in the wal only briefly
-                if stored_services.IN_RELEASE:
-                    stored_services.freeze_second_log(client, until_killed)
+                stored_services.freeze_second_log(client, until_killed)
                 last_seq = client.publish("newest", b"in the wal, if there is one").seq
-                found |= _messages(client.log("main") if stored_services.IN_RELEASE else client, last_seq)
+                found |= _messages(client.log("main"), last_seq)
                 expected = {"last_seq": last_seq, "notes": notes, "contents": found}
         until_killed.close()
-        if Path("data/main/wal").exists():
-            assert b"in the wal" not in Path("data/main/data.mdb").read_bytes(), "the wal is empty: try again"
-        data = "data" if stored_services.IN_RELEASE else "data/main"
-        files = {"killed.tar.xz": _archive(data, "data.mdb", "wal", "log.id")}
+        assert b"in the wal" not in Path("data/main/data.mdb").read_bytes(), "the wal is empty: try again"
+        files = {"killed.tar.xz": _archive("data", "data.mdb", "wal", "log.id")}
         with program.node(*flags, log=Path("node.log"), stop=signal.SIGTERM):
             with lanyinglog.sync.connect(server) as client:
                 assert client.log_info() and contents(client, last_seq=last_seq) == expected["contents"]
             done = program.run("backup", "backup", "--data", "data", "--server", server)
             assert done.code == 0, done.err
-        files["stopped.tar.xz"] = _archive(data, "data.mdb", "wal", "log.id")
+        files["stopped.tar.xz"] = _archive("data", "data.mdb", "wal", "log.id")
         files["backup.tar.xz"] = _archive("backup", "data.mdb", "backup.json")
-        if stored_operations.IN_RELEASE:  # last, because the archiver's report changes a table
-            with program.node(*flags, log=Path("node.log"), stop=signal.SIGTERM):
-                stored_operations.archive(server)
-            files["archive.tar.xz"], notes["archive"] = _archive("archive", "*"), stored_operations.listing()
-        assert time.time() < notes.get("written_at", time.time()) + SOON_S, "this took too long: try again"
+        # Last, because the archiver's report changes a table.
+        with program.node(*flags, log=Path("node.log"), stop=signal.SIGTERM):
+            stored_operations.archive(server)
+        files["archive.tar.xz"], notes["archive"] = _archive("archive", "*"), stored_operations.listing()
+        assert time.time() < notes["written_at"] + SOON_S, "this took too long: try again"
     return files | {"contents.json": json.dumps(expected, indent=1).encode() + b"\n"}
 
 
@@ -175,8 +156,7 @@ def _write_messages(client: Any) -> None:
     client.publish("purged.a", b"gone")
     client.purge("purged.>")
     client.publish("purged.a", b"after the purge")
-    with suppress(lanyinglog.errors.BadTopic):  # one release refused it
-        client.publish("$price.eu", b"4.25")
+    client.publish("$price.eu", b"4.25")
 
 
 def _write_groups(client: Any) -> dict[str, Any]:
@@ -192,7 +172,8 @@ def _write_groups(client: Any) -> dict[str, Any]:
     with client.work("paused", "orders.>", mode="key_shared", hold=True, start="new"):
         client.ask("group_pause", group="paused", paused=True)
     client.publish_later("delayed", b"due", delay=SOON_S)
-    assert client.cancel(client.publish_later("delayed", b"cancelled", delay=SOON_S - 1))
+    cancelled = client.publish_later("delayed", b"cancelled", delay=SOON_S - 1)
+    assert client.cancel_delayed(cancelled) == "cancelled"
     waiting = client.publish_later("delayed", b"waiting", at=datetime.now(UTC) + timedelta(days=300))
     return {"written_at": written_at, "waiting": list(waiting)}
 

@@ -1,4 +1,4 @@
-"""What `stored` adds for a release with rooms, conditions, logins and templates, and how that is read back."""
+"""What `stored` adds for rooms, conditions, logins and templates, and how that is read back."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from support.waiting import until
 
 import lanyinglog
 
-IN_RELEASE = hasattr(lanyinglog.sync.Client, "rooms")
 USER = "张伟"
 _ROOMS = ("7b", "三年二班")
 _RICH = {"badge": 3, "image": "https://shop.invalid/a.jpg", "sound": "bell", "actions": [{"id": "a", "title": "Track"}]}

@@ -1,12 +1,10 @@
-"""What `stored` adds for a release with keys for campaigns and strict categories."""
+"""What `stored` adds for keys for campaigns and strict categories."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import lanyinglog
-
-IN_RELEASE = hasattr(lanyinglog, "DELETE")
 
 
 def write(server: str, public_key: str) -> None:

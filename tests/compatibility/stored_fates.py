@@ -1,4 +1,4 @@
-"""What `stored` adds for a release whose dead letters have their original's time and their handler's stack trace."""
+"""What `stored` adds for dead letters that have their original's time and their handler's stack trace."""
 
 from __future__ import annotations
 
@@ -7,9 +7,6 @@ from typing import Any
 from compatibility import wire
 from support.waiting import until
 
-import lanyinglog
-
-IN_RELEASE = tuple(map(int, lanyinglog.__version__.split(".")[:2])) >= (0, 9)
 GROUP = "traced"
 
 

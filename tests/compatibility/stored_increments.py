@@ -1,4 +1,4 @@
-"""What `stored` adds for a release with increments, and with producer ids that are each end user's own."""
+"""What `stored` adds for increments, and for producer ids that are each end user's own."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ from contextlib import suppress
 from compatibility import wire
 
 import lanyinglog
-
-IN_RELEASE = tuple(map(int, lanyinglog.__version__.split(".")[:2])) >= (0, 7)
 
 
 def write(server: str) -> None:

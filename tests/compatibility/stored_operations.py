@@ -1,4 +1,4 @@
-"""What `stored` adds for a release with an audit trail, rows that expire and a continuous archive."""
+"""What `stored` adds for an audit trail, rows that expire and a continuous archive."""
 
 from __future__ import annotations
 
@@ -9,8 +9,6 @@ from compatibility import program
 from support.waiting import until
 
 import lanyinglog
-
-IN_RELEASE = hasattr(lanyinglog.sync.Client, "set_table")
 
 
 def write(server: str, public_key: str) -> None:

@@ -1,4 +1,4 @@
-"""What `stored` adds for a release with tables, push, MQTT and several logs, and how that is read back."""
+"""What `stored` adds for tables, push, MQTT and several logs, and how that is read back."""
 
 from __future__ import annotations
 
@@ -8,13 +8,12 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from compatibility import program, stored_applications, stored_campaigns
+from compatibility import program, stored_applications
 from compatibility.mqtt_wire import mqtt_connected
 from support.waiting import until
 
 import lanyinglog
 
-IN_RELEASE = hasattr(lanyinglog.sync.Client, "notify")
 USERS = ("anna", "Jörg@shop.example", "forgotten")
 APNS_TOKEN = "AB12" * 16
 """In capitals, as some apps print it."""
@@ -26,8 +25,9 @@ _BROADCAST_KEYS = ("audience", "state", "members", "released", "sent", "skipped"
 def pusher_files(directory: Path) -> list[str]:
     """Writes the settings of a pusher with the provider ``console``. Returns the command that runs it."""
     directory.mkdir(exist_ok=True)
-    of_new_cluster = "why_for_old_clients = false\n" if stored_campaigns.IN_RELEASE else ""
-    (directory / "pusher.toml").write_text(f'name = "recorder"\nallow_networks = ["127.0.0.0/8"]\n{of_new_cluster}')
+    settings = 'name = "recorder"\nallow_networks = ["127.0.0.0/8"]\n'
+    settings += "why_for_old_clients = false\n"  # releases up to 0.10.0 stored this key, so a pusher must accept it
+    (directory / "pusher.toml").write_text(settings)
     (directory / "providers.json").write_text('{"console": {"settings": {}}}')
     return ["pusher", "--config", str(directory / "pusher.toml")]
 
@@ -78,8 +78,7 @@ def write(server: str, mqtt: str, until_killed: ExitStack) -> dict[str, Any]:
         _write_second_log(client)
         notes = _write_notifications(client) | _write_webhook(client)
         _write_broadcast(client)
-        if stored_applications.IN_RELEASE:
-            stored_applications.write_push(client)
+        stored_applications.write_push(client)
         notes["waiting_for_timer"] = client.notify("anna", "After a timer", wake_after=WAKE_AFTER_S, ttl=28 * 86_400)
         until(lambda: client.push.why("anna", notes["waiting_for_timer"]).steps, what="it is planned")
     with lanyinglog.sync.connect(server) as client:

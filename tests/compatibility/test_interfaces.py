@@ -1,4 +1,4 @@
-"""The Java and JavaScript clients still have all that they had in an earlier release (README.md in this folder)."""
+"""The Java and JavaScript clients still have all that they had in the previous release (README.md in this folder)."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from compatibility import interfaces
-from compatibility.facts import broken, recorded_in
+from compatibility import differences, interfaces
+from compatibility.facts import recorded_in
 from support.prerequisites import needs
 
 MARKS = {"java": [needs("Java")], "javascript": [needs("Node.js")], "typescript": []}
@@ -17,13 +17,14 @@ CLIENT_JAVA, TYPES = "java/src/main/java/lanyinglog/Client.java", "web/sdk/dist/
 def lost(language: str, package: Path) -> list[str]:
     facts = {name: value for name, value in recorded_in("interfaces.txt").items() if name.startswith(f"{language} ")}
     assert facts
-    return [f"{name} {how}" for name, how in sorted(broken(facts, getattr(interfaces, language)(package)).items())]
+    found = differences.between(facts, getattr(interfaces, language)(package))
+    return differences.unexplained(found, differences.allowed())
 
 
 @pytest.mark.parametrize("language", [pytest.param(name, marks=marks) for name, marks in MARKS.items()])
 def test_the_interface_of_a_client_is_kept(language: str) -> None:
     found = lost(language, interfaces.PACKAGE)
-    assert not found, "\n".join(["programs that were written for an earlier release break:", *found])
+    assert not found, "\n".join([differences.ADVICE, *found])
 
 
 def test_the_hooks_and_the_stores_have_facts_too() -> None:

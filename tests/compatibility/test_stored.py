@@ -150,7 +150,7 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
     if "audit" in opened.notes:
         check_operations(client, opened.notes["audit"])
     if opened.notes:
-        assert client.cancel(lanyinglog.Later(*opened.notes["waiting"]))
+        assert client.cancel_delayed(lanyinglog.Later(*opened.notes["waiting"])) == "cancelled"
         check_group(client)
         check_delayed(client)
         check_tokens(opened.server, opened.cluster, written_at=int(opened.notes["written_at"]))

@@ -1,4 +1,4 @@
-"""Everything that an earlier release offered is still there (README.md in this folder)."""
+"""All that the previous release offered is still there, unless the changelog has a step (README.md in this folder)."""
 
 from __future__ import annotations
 
@@ -8,59 +8,100 @@ import sys
 from pathlib import Path
 
 import pytest
-from compatibility.facts import RELEASES, Facts, broken, from_text, recorded_in, shape
+from compatibility import differences, interfaces
+from compatibility.facts import RELEASES, Facts, broken, from_text, record, recorded_in, shape
+from support.prerequisites import needs
 
-CONTRADICTIONS = {
-    "command lanyinglog subscribe --from default": "`--until` without `--from`",
-}
-"""Facts of one release that a later one contradicts -> the words by which the page on upgrading tells of it."""
 KINDS = "python error command variable setting limit frame output route metric event"
-NAMES = sorted(path.name for path in RELEASES.iterdir())
 
 
 @pytest.fixture(scope="module")
 def today() -> Facts:
     command = [sys.executable, str(Path(__file__).parent), "surface"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
-    assert done.returncode == 0, f"the tour that ran on every release breaks off:\n{done.stderr}"
+    assert done.returncode == 0, f"the tour that ran on the previous release breaks off:\n{done.stderr}"
     return from_text(done.stdout)
 
 
-def recorded(release: str, *, javascript: bool) -> Facts:
-    facts = from_text((RELEASES / release / "surface.txt").read_text())
+def recorded(*, javascript: bool) -> Facts:
+    facts = recorded_in("surface.txt")
     return {name: value for name, value in facts.items() if name.startswith("javascript ") is javascript}
 
 
 def assert_kept(facts: Facts, today: Facts) -> None:
-    lost = [f"{name} {how}" for name, how in sorted(broken(facts, today).items()) if name not in CONTRADICTIONS]
-    assert not lost, "\n".join(["programs that were written for this release break:", *lost])
+    lost = differences.unexplained(differences.between(facts, today), differences.allowed())
+    assert not lost, "\n".join([differences.ADVICE, *lost])
 
 
-@pytest.mark.parametrize("release", NAMES)
-def test_the_surface_of_a_release_is_kept(release: str, today: Facts) -> None:
-    facts = recorded(release, javascript=False)
-    assert facts
-    assert_kept(facts, today)
+def test_the_surface_of_the_previous_release_is_kept(today: Facts) -> None:
+    assert_kept(recorded(javascript=False), today)
 
 
-def test_the_records_have_each_kind_of_fact() -> None:
+def test_there_is_one_record_and_it_has_each_kind_of_fact() -> None:
+    assert set(RELEASES.glob("*/*.txt")) == {record() / "surface.txt", record() / "interfaces.txt"}
     assert {name.split()[0] for name in recorded_in("surface.txt")} == {*KINDS.split(), "javascript"}
 
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
 def test_the_names_of_the_javascript_client_are_kept(today: Facts) -> None:
-    facts = {name: value for release in NAMES for name, value in recorded(release, javascript=True).items()}
+    facts = recorded(javascript=True)
     assert "javascript Client.publish" in facts
     assert_kept(facts, today)
 
 
-def test_each_contradiction_is_real_and_users_are_told_of_it(today: Facts) -> None:
-    docs = RELEASES.parents[2] / "docs"
-    steps = (docs / "upgrading.md").read_text() + (docs / "older-releases.md").read_text()
-    lost = {name for release in NAMES for name in broken(recorded(release, javascript=False), today)}
-    for name, words in CONTRADICTIONS.items():
-        assert name in lost
-        assert words in steps
+@needs("Java", "Node.js")
+def test_each_allowed_difference_is_real(today: Facts) -> None:
+    found = differences.between(recorded_in("surface.txt"), today)
+    found += differences.between(recorded_in("interfaces.txt"), interfaces.to_record())
+    assert differences.unused(found, differences.allowed()) == []
+
+
+def test_each_allowed_difference_names_a_step_in_the_changelog() -> None:
+    changelog = differences.CHANGELOG.read_text()
+    assert differences.without_step(differences.allowed(), changelog=changelog, release=record().name) == []
+
+
+CHANGELOG = """
+## Unreleased
+
+The option `prose` is removed.
+
+| what changes | who is affected | step |
+|---|---|---|
+| `linger` is 5 ms. | Publishers are affected. | Pass `linger=0`. |
+| `credit` is 5 jobs. | Workers are affected. | |
+| `hold` is on. | Groups are affected. | Pass `hold=False`. |
+| `hold` needs a right. | Users are affected. | Give it. |
+
+## 1.0.0
+
+| what changes | who is affected | step |
+|---|---|---|
+| `cancel` is removed. | Callers are affected. | Call `cancel_delayed`. |
+"""
+
+
+@pytest.mark.parametrize(
+    ("words", "is_step"),
+    [
+        pytest.param("`linger` is", True, id="a row"),
+        pytest.param("`prose`", False, id="outside the table"),
+        pytest.param("Publishers", False, id="in another column"),
+        pytest.param("`credit`", False, id="a row without a step"),
+        pytest.param("`hold`", False, id="two rows"),
+        pytest.param("`cancel`", False, id="a step to the recorded release"),
+    ],
+)
+def test_a_step_is_one_complete_row_since_the_recorded_release(words: str, is_step: bool) -> None:
+    lacking = differences.without_step({words: []}, changelog=CHANGELOG, release="1.0.0")
+    assert (not lacking) == is_step
+
+
+def test_a_pattern_allows_only_the_differences_that_it_matches_whole() -> None:
+    found = differences.between({"f(a) default": "1", "g(a) default": "1", "rows[].a": ""}, {"f(a) default": "2"})
+    steps = {"a step": ["*(a) default was 1, and is 2", "rows[].a is gone", "g(a)"]}
+    assert differences.unexplained(found, steps) == ["g(a) default is gone"]
+    assert differences.unused(found, steps) == ["g(a)"]
 
 
 @pytest.mark.parametrize(

@@ -17,24 +17,15 @@ HELLO, PUBLISH, SUBSCRIBE, CREDIT, UNSUBSCRIBE, PING = 1, 2, 3, 4, 5, 8
 WORK, SETTLE, TRANSACT, DELAY, FETCH, FINISH, ASK = 10, 11, 12, 13, 14, 15, 22
 ROWS_GET, ROWS_SCAN, READ_ENTRIES = 24, 25, 44
 PUBLISH_PART, TRANSACT_FETCHED, WANT, HISTORY, COUNT, WATCH_PRESENCE = 31, 32, 33, 35, 36, 42
+STATUS, NEWEST = 6, 21
 PUSH, ERROR, HAND, ENTRIES_END = 68, 73, 76, 102
 REASON, TRACE = "order 4711 lacks vat", "billing.py:7 in charge"
 """What `fail_then_reject` reports."""
 _FAIL, _REJECT = 4, 5
-_MSGPACK_BODIES = (70, 71, 80, 81, 83, 86)
+_MSGPACK_BODIES = (70, 83, 86)
 _CREDIT = {"credit_messages": 100, "credit_bytes": 1 << 20}
-_QUESTIONS: Mapping[int, Mapping[str, Any]] = {
-    6: {},
-    7: {"after": ""},
-    PING: {},
-    9: {"node": "n9"},
-    16: {},
-    17: {"changes": {"messages": 1_000_000, "age_s": None}},
-    19: {"node": "n9"},
-    20: {"filter": "nothing", "number": 1},
-    21: {},
-}
-"""Kind -> header, of requests with one reply. Those that would change the cluster are refused."""
+_QUESTIONS = (STATUS, PING, NEWEST)
+"""The kinds of requests without arguments, and with one reply."""
 
 
 class Reply(NamedTuple):
@@ -105,12 +96,11 @@ def _batch(topic: bytes, producer: bytes = b"") -> bytes:
     return head + _crc(head + _crc(rest)) + struct.pack("<I", 4 + len(rest)) + _crc(rest) + rest
 
 
-def frames(leader: str, leader_peer: str, public_key: str) -> Facts:
-    """Sends each kind of frame to the leader, whose client and peer address are given."""
+def frames(leader: str, public_key: str) -> Facts:
+    """Sends each kind of frame to the leader, whose client address is given."""
     facts: Facts = {}
     with connected(leader, facts) as (connection, welcome):
-        features = welcome.header.get("features", ())
-        facts |= {f"frame feature {name}": "" for name in features}
+        facts |= {f"frame feature {name}": "" for name in welcome.header["features"]}
         for _ in range(3):
             connection.ask(PUBLISH, {}, _batch(b"wire"))
         connection.ask(PUBLISH, {}, _batch(b"wire")[:-1] + b"y", case=" that is damaged")
@@ -120,19 +110,13 @@ def frames(leader: str, leader_peer: str, public_key: str) -> Facts:
         connection.send(CREDIT, _CREDIT, request=2)
         connection.receive(f"frame {CREDIT}", 2, kind=PUSH)
         connection.ask(UNSUBSCRIBE, {})
-        if "groups" in features:
-            _work(connection)
+        _work(connection)
         # The worker stays connected meanwhile: a group lists one that has left only for a second.
         with connected(leader, facts) as (other, _):
-            if "ask" in features:
-                _operations(other, public_key)
-    for kind, header in _QUESTIONS.items():
+            _operations(other, public_key)
+    for kind in _QUESTIONS:
         with connected(leader, facts) as (connection, _):
-            connection.ask(kind, header)
-    with connected(leader, facts) as (connection, _):
-        connection.ask(9, {"node": welcome.header["node"]}, case=" to the leader")
-    with connected(leader, facts) as (connection, _):
-        connection.ask(18, {"node": welcome.header["node"], "peer": leader_peer})
+            connection.ask(kind, {})
     return facts
 
 

@@ -1,15 +1,12 @@
-"""Each address in the manual that a program prints, or an alert cites, leads somewhere, also that of an old release."""
+"""Each address in the manual that a program prints, or an alert cites, leads somewhere, also the previous release's."""
 
 import subprocess
 
-import pytest
-from releases import RELEASES
+from releases import PREVIOUS
 from support.manual import ROOT, anchors
 from support.prerequisites import HISTORY, needs
 
 ADDRESS = r"docs/[A-Za-z0-9/_-]+\.md(#[a-z0-9_-]+)?"
-NEVER_PRINTED = {"docs/client.md", "docs/engine.md", "docs/http.md", "docs/javascript.md", "docs/mqtt-logins.md"}
-"""Releases up to 0.3.0 name these pages, but only in docstrings, comments and a README."""
 
 
 def addresses(*commit: str) -> set[str]:
@@ -27,9 +24,8 @@ def leads_somewhere(address: str) -> bool:
 
 
 @needs(HISTORY)
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_addresses_of_a_release_still_work(release: str) -> None:
-    cited = addresses(RELEASES[release].commit) - NEVER_PRINTED
+def test_the_addresses_of_the_previous_release_still_work() -> None:
+    cited = addresses(PREVIOUS.commit)
     assert [address for address in sorted(cited) if not leads_somewhere(address)] == []
 
 

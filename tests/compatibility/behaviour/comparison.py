@@ -22,12 +22,12 @@ from releases import PREVIOUS
 from lanyinglog.cli.local.processes import ended_by_signals
 
 
-def compare(programs: Sequence[str], *, baseline: str | None, candidate: str | None) -> int:
-    """Prints the comparison, and returns the exit code. The defaults are the last release and the checkout."""
+def compare(programs: Sequence[str], *, candidate: str | None) -> int:
+    """Prints the comparison with the previous release, and returns the exit code. No candidate means the checkout."""
     try:
         _check_programs(programs)
         with ended_by_signals(), ExitStack() as stack:
-            clusters = _start_clusters(stack, baseline=baseline or PREVIOUS.name, candidate=candidate)
+            clusters = _start_clusters(stack, candidate)
             verdicts = {name: _run_program(name, clusters) for name in dict.fromkeys(programs)}
     except SetupError as error:
         print(error, file=sys.stderr)
@@ -53,10 +53,10 @@ def _check_programs(programs: Sequence[str]) -> None:
             raise SetupError(f"{name} needs {executable} in the PATH; install it, or choose programs with --only")
 
 
-def _start_clusters(stack: ExitStack, *, baseline: str, candidate: str | None) -> list[Cluster]:
+def _start_clusters(stack: ExitStack, candidate: str | None) -> list[Cluster]:
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-compare-")))
     clusters = []
-    for role, name in (("baseline", baseline), ("candidate", candidate)):
+    for role, name in (("baseline", PREVIOUS.name), ("candidate", candidate)):
         version = checked_out(name, directory / f"{role}-code")
         clusters.append(Cluster(version, directory / role, stack))
     for cluster in clusters:
