@@ -30,6 +30,7 @@ CHECKS = (
     "operator_mistakes",
     "recovery",
     "takeover",
+    "stop_all_upgrade",
     "http_fuzz",
     "tea_shop",
     "membership",
@@ -130,6 +131,8 @@ FULL_ONLY = frozenset(
         "outbox_sqlite",
         "archive",
         "systemd",
+        # CI opens the recorded data of each release instead.
+        "stop_all_upgrade",
         # These measure speed.
         "throughput",
         "zone_latency",

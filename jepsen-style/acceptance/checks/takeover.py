@@ -21,7 +21,7 @@ from typing import Any
 
 import fork_server
 import psutil
-from releases import RELEASES
+from releases import PREVIOUS
 from suite.receivers import WebhookReceiver
 
 from acceptance import site_client
@@ -40,12 +40,8 @@ from lanyinglog.net.address import WEB_PORT_OFFSET
 from lanyinglog.net.tls.context import TlsFiles, client_context
 
 RESUME_S_MAX = 15.0
-RELEASE = RELEASES["0.4.0"]
-"""The commit of 0.4.0."""
 HOSTS, EDGE_HOST = ("127.0.0.1", "127.0.0.2", "127.0.0.3", "127.0.0.4"), "127.0.0.5"
 ADDED = ("n5", "n6")
-REFUSED_BY_RELEASE = {"publish"}
-"""The kinds of requests that the released client never sends to an ended era."""
 
 
 class _Sites:
@@ -60,9 +56,9 @@ class _Sites:
         self.tied = stack.enter_context(processes.tie(stack))
         self.started: list[subprocess.Popen[bytes]] = []
         stack.callback(self._kill_all)
-        if not RELEASE.is_in_history:
+        if not PREVIOUS.is_in_history:
             raise Skipped("needs the repository's history")
-        self.release = RELEASE.extract(directory / "release", "lanyinglog")
+        self.release = PREVIOUS.extract(directory / "release", "lanyinglog")
 
     def attempt(self, line: str) -> subprocess.CompletedProcess[bytes]:
         return fork_server.run(line.split(), b"", self.environment, WAIT_S_MAX)
@@ -195,16 +191,15 @@ def run(scale: Scale) -> dict[str, Any]:
             survivor, first_s = _lose_half(sites, services)
             second_s = _lose_majority(sites, services, survivor)
             services.end()
-            answered = _return_cut_off(sites, survivor)
+            _return_cut_off(sites, survivor)
         except Exception:
             for log in sorted(sites.files.rglob("*.log")):
                 print(f"--- {log} ends with", *processes.last_lines(log)[-12:], sep="\n", file=sys.stderr)
             raise
         require_time(max(first_s, second_s) <= scale.time_limit(RESUME_S_MAX), f"{first_s} s and {second_s} s")
         return {
-            "client": RELEASE.commit,
+            "client": PREVIOUS.commit,
             "s until it writes, of 2 + 2 and 2 + 1": (first_s, second_s),
-            "what it lets an ended era answer": sorted(answered),
         }
 
 
@@ -275,8 +270,8 @@ def _lose_majority(sites: _Sites, services: _Services, survivor: str) -> float:
     return resumed_s
 
 
-def _return_cut_off(sites: _Sites, survivor: str) -> set[str]:
-    """The old majority leads again while the survivor is away. Returns what the released client lets it answer."""
+def _return_cut_off(sites: _Sites, survivor: str) -> None:
+    """The old majority leads again while the survivor is away. No client that knows the new era lets it answer."""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
     probes = [sites.backend("probe", is_released=is_released, **pipes) for is_released in (True, False)]
 
@@ -290,11 +285,10 @@ def _return_cut_off(sites: _Sites, survivor: str) -> set[str]:
     sites.start(*ADDED)
     wait_until(lambda: len(sites.leaders(ADDED[0])) < len(LOGS) and "the old majority has no leader")
     of_release, of_today = answered(REFUSAL_S)
-    require(not of_today and not of_release & REFUSED_BY_RELEASE, f"the ended era answers {of_today}, {of_release}")
+    require(not of_today and not of_release, f"the ended era answers {of_today}, {of_release}")
     require(all(probe.poll() is None for probe in probes), "a probe has exited")
     sites.start(survivor)
     sites.wait_removed(*ADDED)
     sites.stop(survivor)
     sites.start(*ADDED)
     require([node.wait(WAIT_S_MAX) for node in sites.started[-2:]] == [0, 0], "a removed node has not stayed stopped")
-    return of_release

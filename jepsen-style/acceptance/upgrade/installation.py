@@ -20,11 +20,12 @@ ARCHIVER = "archiver"
 
 
 class MixedInstallation(Installation):
-    """A ``source`` is `TODAY`, or ``old``, which has the package of ``release``."""
+    """A ``source`` is ``old``, which has the package of ``release``, or ``new``, to which it is upgraded."""
 
-    def __init__(self, release: Release, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, release: Release, new: Path, directory: Path, stack: ExitStack) -> None:
         super().__init__(directory, stack)
         self.old = release.extract(directory / "release", "lanyinglog")
+        self.new = new
         self.old_version = release.name
         self.archive = directory / "archive"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -40,10 +41,14 @@ class MixedInstallation(Installation):
 
     def spawn(self, source: Path, name: str, *arguments: object, **variables: str) -> None:
         """Starts Python with pipes for its input and output. Its errors go to `log_of`."""
+        self.spawn_program(name, sys.executable, "-P", *arguments, PYTHONPATH=str(source), **variables)
+
+    def spawn_program(self, name: str, *words: object, **variables: str) -> None:
+        """Like `spawn`, for any program."""
         with (self.directory / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(
-                [sys.executable, "-P", *map(str, arguments)],
-                env=self._process_environment | variables | {"PYTHONPATH": str(source)},
+                list(map(str, words)),
+                env=self._process_environment | variables,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
@@ -15,36 +16,46 @@ from acceptance.production.deployment import LOGS, wait_until
 from acceptance.upgrade.installation import ARCHIVER, MixedInstallation
 from lanyinglog import __version__
 from lanyinglog.machine.feature_level import FeatureLevel
+from lanyinglog.net.address import WEB_PORT_OFFSET
 
 SHOP = Path(__file__).with_name("shop.py")
 SHOPS = ("old-at-nodes", "old-at-edge", "new-at-nodes")
+PAGE = "old-page"
+CLIENTS = (*SHOPS, PAGE)
 OTHERS = (EDGE, PUSHER, ARCHIVER)
 READY = {EDGE: "edge_ready", PUSHER: "pusher_started", ARCHIVER: "archive_started"}
 DOCTOR = "doctor --timeout 20"
 """Beside other checks, a node may need more than the default of 2 s."""
 
 
-def upgrade_and_roll_back(release: Release) -> dict[str, object]:
-    """Returns the figures of the run. If today's level is higher than the release's, it is held, and raised last."""
+def upgrade_and_roll_back(
+    release: Release, *, new: Path = TODAY, new_level: int = FeatureLevel.KNOWN
+) -> dict[str, object]:
+    """Upgrades ``release`` to the package in ``new``, goes back, and returns the figures of the run. If ``new_level``
+    is higher than the release's level, that is held, and raised last."""
     if not release.is_in_history:
         raise Skipped("needs the repository's history")
-    hold = {"LANYINGLOG_FEATURE_LEVEL_MAX": str(release.level)} if release.level < FeatureLevel.KNOWN else {}
+    if not shutil.which("node"):
+        raise Skipped("needs Node.js")
+    hold = {}
+    if release.level < new_level:
+        hold["LANYINGLOG_FEATURE_LEVEL_MAX"] = str(release.level)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-check-")))
-        site = MixedInstallation(release, directory, stack)
+        site = MixedInstallation(release, new, directory, stack)
         _begin(site)
         site.run(site.old, f"backup {directory}/backup")
         _upgrade(site, hold)
         require(_levels(site) == {release.level}, f"the logs have the levels {_levels(site)}")
         for name in (*reversed(OTHERS), *NODES):
             _replace(site, site.old, name, **hold)  # a variable that is left behind must do no harm
-        orders = _close_shops(site)
+        counts = _close_clients(site)
         _require_archived(site)
         if hold:
-            _raise_level(site)
+            _raise_level(site, new_level)
         for name in site.processes:
             require("Traceback" not in (log := site.log_of(name)), f"{name}: {log.partition('Traceback')[2][:3_000]}")
-    return {"from": release.name, "orders": orders}
+    return {"from": release.name, "orders and messages": counts}
 
 
 def _begin(site: MixedInstallation) -> None:
@@ -56,7 +67,6 @@ def _begin(site: MixedInstallation) -> None:
         site.run(site.old, f"{line} --timeout 60")
     site.run(TODAY, "status --wait 60")
     site.stop(NODES[0])
-    # Up to 0.5.0, a leader may keep a quarter of the byte limit for a node that is down.
     [before] = site.run(TODAY, "log set --max-messages 1 --max-bytes 1048576 --timeout 60")
 
     def keeps_entries() -> object:
@@ -70,19 +80,30 @@ def _begin(site: MixedInstallation) -> None:
     for shop in SHOPS:
         servers = ",".join(f"{HOSTS[name]}:{site.port}" for name in ([EDGE] if shop.endswith("edge") else NODES))
         site.spawn(site.old if shop.startswith("old") else TODAY, shop, SHOP, shop, servers, site.files)
+    _open_page(site)
     _require_progress(site)
 
 
+def _open_page(site: MixedInstallation) -> None:
+    """Starts the release's JavaScript client at the edge. Like a page in a browser, it outlasts the whole upgrade."""
+    key = site.directory / "web.pem"
+    site.run(site.old, f"key add web --publish chat.> --subscribe chat.> --file {key} --timeout 60")
+    token = site.execute(site.old, ["token", str(key), "anna"]).stdout.decode().strip()
+    program = ("node", "--experimental-websocket", "--no-warnings", Path(__file__).with_name("page.mjs"))
+    edge = f"http://{HOSTS[EDGE]}:{site.port + WEB_PORT_OFFSET}"
+    site.spawn_program(PAGE, *program, site.old / "lanyinglog/web/lanyinglog.js", edge, token, WAIT_S_MAX)
+
+
 def _upgrade(site: MixedInstallation, hold: dict[str, str]) -> None:
-    site.start(TODAY, NODES[0], **hold)
+    site.start(site.new, NODES[0], **hold)
     site.run(TODAY, "status --wait 60")
     wait_until(lambda: "snapshot_installed" not in site.log_of(NODES[0]) and "the new node has got no snapshot")
     for name in NODES[1:]:
-        _replace(site, TODAY, name, **hold)
+        _replace(site, site.new, name, **hold)
         _require_same_state(site, NODES[: NODES.index(name) + 1])
     _require_named(site, is_upgraded=False)
     for name in OTHERS:
-        _replace(site, TODAY, name)
+        _replace(site, site.new, name)
     _require_named(site, is_upgraded=True)
 
 
@@ -98,25 +119,26 @@ def _replace(site: MixedInstallation, source: Path, name: str, **variables: str)
 
 
 def _require_progress(site: MixedInstallation) -> None:
-    for shop in SHOPS:
+    for client in CLIENTS:
         with suppress(BrokenPipeError):
-            site.processes[shop].stdin.write(b"\n")
-    _read_orders(site)
+            site.processes[client].stdin.write(b"\n")
+    _read_counts(site)
 
 
-def _close_shops(site: MixedInstallation) -> int:
-    for shop in SHOPS:
-        site.processes[shop].stdin.close()
-    return _read_orders(site)
+def _close_clients(site: MixedInstallation) -> dict[str, int]:
+    for client in CLIENTS:
+        site.processes[client].stdin.close()
+    return _read_counts(site)
 
 
-def _read_orders(site: MixedInstallation) -> int:
-    orders = 0
-    for shop in SHOPS:
-        line = site.processes[shop].stdout.readline()
-        require(bool(line), f"the client {shop} has failed: {site.log_of(shop)[-3_000:]}")
-        orders += int(line)
-    return orders
+def _read_counts(site: MixedInstallation) -> dict[str, int]:
+    """Waits for the answer of each client, which is the number of its orders or messages."""
+    counts = {}
+    for client in CLIENTS:
+        line = site.processes[client].stdout.readline()
+        require(bool(line), f"the client {client} has failed: {site.log_of(client)[-3_000:]}")
+        counts[client] = int(line)
+    return counts
 
 
 def _require_named(site: MixedInstallation, *, is_upgraded: bool) -> None:
@@ -157,13 +179,13 @@ def _require_archived(site: MixedInstallation) -> None:
     require(all(extracted[log] >= acknowledged[log] for log in LOGS), f"it has {extracted}, and not {acknowledged}")
 
 
-def _raise_level(site: MixedInstallation) -> None:
+def _raise_level(site: MixedInstallation, level: int) -> None:
     """Without the setting the level rises, and then the release refuses the log."""
     for name in NODES:
         site.stop(name)
-        site.start(TODAY, name)
+        site.start(site.new, name)
         site.run(TODAY, "status --wait 60")
-    wait_until(lambda: _levels(site) != {FeatureLevel.KNOWN} and "the level does not rise")
+    wait_until(lambda: _levels(site) != {level} and "the level does not rise")
     site.stop(NODES[0])
     site.start(site.old, NODES[0])
     code = site.processes[NODES[0]].wait(WAIT_S_MAX)
