@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from lanyinglog.format.routes import Routes
@@ -37,10 +37,10 @@ def logs_search_comes_too_early() -> Sequence[Change]:
 
 @defect("a log is created although a delayed message for it waits in main", caught_by=["a topic has one log"])
 def logs_delayed_are_overlooked() -> Sequence[Change]:
-    def none(self: RoutesAdmin) -> Iterator[Any]:
-        return iter(())
+    async def empty(self: RoutesAdmin, key: bytes) -> bytes:
+        return b""
 
-    return [(RoutesAdmin, "_waiting_batches", none)]
+    return [(RoutesAdmin, "_delayed_batch", empty)]
 
 
 @defect("a late retry of a removal removes a newer log of the same name", caught_by=["only the named log is removed"])

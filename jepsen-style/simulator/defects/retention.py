@@ -8,7 +8,6 @@ from typing import Any
 
 from lanyinglog.log.trimmer import Trimmer
 from lanyinglog.machine import retention
-from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.raft.engine_guard import Guard
 from lanyinglog.raft.joining import Joining
@@ -45,27 +44,6 @@ def trims_too_far() -> Sequence[Change]:
         return point._replace(first_seq=point.first_seq + 1)
 
     return [(retention, "decode_trim", trim)]
-
-
-@defect("topics are evicted although some of their messages are left", caught_by=["topic table"])
-def topics_go_too_soon() -> Sequence[Change]:
-    forget = TopicTable.forget
-
-    def forget_all(self: TopicTable, *, before: int, new: int) -> None:
-        forget(self, before=1 << 62, new=new)
-
-    return [(TopicTable, "forget", forget_all)]
-
-
-@defect("a topic that comes back has the number that is free", caught_by=["topic table"])
-def numbers_of_topics_return() -> Sequence[Change]:
-    count = TopicTable.count
-
-    def renumber(self: TopicTable, *arguments: Any) -> None:
-        self._newest = len(self)
-        count(self, *arguments)
-
-    return [(TopicTable, "count", renumber)]
 
 
 @defect("the state before the log's first entry is not updated by a trim", caught_by=["snapshots"])
