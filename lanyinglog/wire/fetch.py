@@ -16,8 +16,6 @@ from lanyinglog.wire.fields import TEXT, Fields, Value
 from lanyinglog.wire.groups import DELAY_MS_MAX, REASON_BYTES_MAX, AckKind
 from lanyinglog.wire.requests import DEFAULT_LOG, RequestWithStart, Start
 
-SHARED_FEATURE = "fetches"
-"""With it, `Unsubscribe` ends a fetch, and one connection with full rights has room for all workers of a web port."""
 FETCHED_AT_ONCE_MAX = 1_000
 WAIT_MS_MAX = 60_000
 READABLE_MAX = 128
