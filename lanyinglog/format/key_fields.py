@@ -63,7 +63,7 @@ class KeyField:
     def is_gated(self) -> bool:
         """Whether the state machine refuses the field below its level, and an older edge is sent keys without it.
 
-        For the fields of earlier levels, only the leader checks, before it proposes a key.
+        Old entries may have the fields of earlier levels below those.
         """
         return self.since >= _FIRST_GATED_LEVEL
 

@@ -50,8 +50,8 @@ class Welcome(WireMessage):
     """The reply to `Hello`: the negotiated protocol version, the node's names, its limits and its `FEATURES`.
 
     ``leader_client`` is the client address of the leader of the first log, if the node knows it. ``lineage`` lists the
-    eras of that log (`format.lineage`). It is empty if the node knows none yet, and None from a node of an older
-    version. ``web`` lists the addresses at which browsers reach the members, as far as the node knows.
+    eras of that log (`format.lineage`). It is empty if the node knows none yet. ``web`` lists the addresses at
+    which browsers reach the members, as far as the node knows.
 
     ``routes`` is the version of the cluster's routes (`format.routes`), and ``log_id`` the id of a log other than
     ``main``. For such a log, everything else describes that log too.
@@ -86,7 +86,7 @@ class Welcome(WireMessage):
     leader_client: str | None
     limits: ConnectionLimits
     features: tuple[str, ...] = FEATURES
-    lineage: Lineage | None = ()
+    lineage: Lineage = ()
     web: tuple[str, ...] = ()
     routes: int = 0
     log_id: str | None = None
@@ -102,7 +102,7 @@ class Welcome(WireMessage):
             "leader_client": self.leader_client,
             **{name: getattr(self.limits, name) for name in ConnectionLimits.__slots__},
             "features": self.features,
-            **({} if self.lineage is None else {"eras": self.lineage}),
+            "eras": self.lineage,
             **({"web": self.web} if self.web else {}),
             **({"routes": self.routes} if self.routes else {}),
             **({"log_id": self.log_id} if self.log_id else {}),
@@ -120,8 +120,8 @@ class Welcome(WireMessage):
         values["routes"] = values["routes"] or 0
         values["edge"] = bool(values["edge"])
         values["joint"] = bool(values["joint"])
-        eras = values.pop("eras")
-        return cls(**values, lineage=None if eras is None else tuple(Era(*era) for era in eras))
+        eras = values.pop("eras") or ()
+        return cls(**values, lineage=tuple(Era(*era) for era in eras))
 
 
 @fixed(frozen=True, slots=True)

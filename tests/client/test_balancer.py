@@ -24,7 +24,7 @@ async def test_it_connects_again_until_it_gets_the_leader(advertised, monkeypatc
         if address != BALANCER:
             raise ConnectionLost(f"{address} can't be reached")
         status = {"role": next(roles), "leader_client": advertised, "peers": {"n2": {"client": advertised}}}
-        welcome = SimpleNamespace(leader_client=advertised, cluster="c", lineage=None, edge=False, node="n1")
+        welcome = SimpleNamespace(leader_client=advertised, cluster="c", lineage=(), edge=False, node="n1")
         return SimpleNamespace(
             address=address,
             welcome=welcome,

@@ -45,7 +45,7 @@ async def tried(servers: Servers, *ports: int, up: bool, monkeypatch: pytest.Mon
     async def open_conn(address: Address, *_: object, **__: object) -> Any:
         if not up:
             raise ConnectionLost(f"{address} can't be reached")
-        return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=None))
+        return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=()))
 
     monkeypatch.setattr(NodeConnection, "open", open_conn)
     for port in ports:
@@ -134,7 +134,7 @@ def test_a_slow_server_gets_more_time_until_it_answers(backend: str, monkeypatch
         limits_s.append(timing.connect_s)
         if timing.connect_s <= 2 * QUICK.connect_s:
             raise ConnectionLost(f"{address} did not answer")
-        return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=None))
+        return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=()))
 
     async def main() -> None:
         servers = Servers([at(1), at(2)], log="main", timing=QUICK)
@@ -172,7 +172,7 @@ def test_a_thousand_connections_are_opened_a_few_at_a_time(backend: str, monkeyp
         opening -= 1
         if address == at(2):
             raise ConnectionLost(f"{address} can't be reached")
-        return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=None))
+        return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=()))
 
     async def main() -> None:
         servers, conns = Servers([at(1), at(2)], log="main", timing=QUICK), []
@@ -215,7 +215,7 @@ def test_a_client_keeps_to_one_cluster(backend: str, monkeypatch: pytest.MonkeyP
         async def aclose() -> None:
             closed.append(address.port)
 
-        welcome = SimpleNamespace(leader_client=None, lineage=None, cluster="orders" if address.port < 3 else "billing")
+        welcome = SimpleNamespace(leader_client=None, lineage=(), cluster="orders" if address.port < 3 else "billing")
         return SimpleNamespace(welcome=welcome, aclose=aclose)
 
     async def main() -> None:
@@ -285,7 +285,7 @@ async def asked(
     async def open_conn(address: Address, *_: object, **__: object) -> Any:
         if address.port in down:
             raise ConnectionLost(f"{address} can't be reached")
-        return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=None), address=address)
+        return SimpleNamespace(welcome=SimpleNamespace(leader_client=None, cluster="c", lineage=()), address=address)
 
     monkeypatch.setattr(NodeConnection, "open", open_conn)
     conn = await servers.open_any(refusals)

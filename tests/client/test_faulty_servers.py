@@ -126,6 +126,8 @@ def test_a_server_that_is_too_old_is_refused_with_advice(cluster: Loopback) -> N
                 await read_all(client)
             with pytest.raises(UnsupportedVersion, match="upgrade the nodes and edges first"):
                 await client.table("t").get("k")
+            with pytest.raises(UnsupportedVersion, match="upgrade the nodes and edges first"):
+                await client.status()
 
     go("asyncio", main)
 

@@ -250,7 +250,7 @@ class LogSubscription:
         conn = slot.conn
         if self._check_routes is not None:
             self._check_routes()
-        if not self._cursor.joins(conn.welcome.lineage or ()):
+        if not self._cursor.joins(conn.welcome.lineage):
             raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
         cursor = self._cursor
         self._push_bytes = FRAME_BYTES if conn.link.wants_small_frames else None

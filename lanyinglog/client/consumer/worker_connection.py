@@ -204,7 +204,7 @@ class WorkerConnection:
 
     async def _work(self, before_write: BeforeWrite, conn: NodeConnection) -> None:
         """Works over one connection, until it fails or the worker has left the group."""
-        self.lineage = conn.welcome.lineage or ()
+        self.lineage = conn.welcome.lineage
         watcher = Watcher(
             self.servers, conn, Need.LEADER, awaits_pushes=lambda: True, unconfirmed_bytes=self._unconfirmed_bytes
         )

@@ -43,7 +43,7 @@ class ClusterPin:
         But a node that had the known history at this ``address``, and now has another, was restored again. Its name
         counts too, because one address may lead to both sites of two takeovers.
         """
-        lineage = welcome.lineage or ()
+        lineage = welcome.lineage
         node = None
         if address and lineage:
             node = (address, welcome.node)
@@ -74,6 +74,6 @@ class ClusterPin:
             return None
         if welcome.cluster != self.cluster:
             return PinRefusal(FailureKind.OTHER_CLUSTER, f"belongs to cluster {welcome.cluster}, not to {self.cluster}")
-        if continues(welcome.lineage or (), self._lineage):
+        if continues(welcome.lineage, self._lineage):
             return ENDED_ERA
         return RIVAL_ERA

@@ -327,7 +327,7 @@ class Sender(Pipeline):
     def _check_eras(self, conn: NodeConnection) -> None:
         """Checks the node's eras (`Sequencer.joins`), and calls ``on_rewind`` if acknowledged messages are lost."""
         try:
-            if not self._sequencer.joins(conn.welcome.lineage or ()):
+            if not self._sequencer.joins(conn.welcome.lineage):
                 raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
         except Rewound as rewound:
             self._on_rewind(rewound)

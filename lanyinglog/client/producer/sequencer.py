@@ -55,7 +55,6 @@ from lanyinglog.errors import (
     Rewound,
     ShuttingDown,
     StorageFull,
-    TooManyTopics,
     UnverifiableCondition,
     WrongLog,
 )
@@ -68,7 +67,7 @@ WINDOW = 16
 JOINT_BATCHES_MIN = WINDOW
 """The fewest batches in a joint flight. A joint flight holds up later batches as a full window does, so it must carry
 at least as much."""
-_PARTIAL_ERRORS = BadBatch | BadTopic | Forbidden | TooManyTopics
+_PARTIAL_ERRORS = BadBatch | BadTopic | Forbidden
 """Errors that may concern only some of a batch's messages. The others can be stored without them."""
 
 

@@ -274,7 +274,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
 
     def _submit(self, shared: Multiplexer, reads: Sequence[PendingRead[Asked, Result]]) -> None:
         conn = shared.conn
-        seen = self._servers.seen.min_seq(conn.welcome.lineage or ())
+        seen = self._servers.seen.min_seq(conn.welcome.lineage)
         if seen is None:
             raise ConnectionLost(f"{conn.address} does not know its log's eras yet")
         for read in reads:
@@ -314,7 +314,7 @@ class PipelinedReads(ABC, Generic[Asked, Result]):
             return  # `_serve` sends the reads to the next node
         sent = self._sent[request]
         if isinstance(reply, Error):
-            seen = self._servers.seen.min_seq(conn.welcome.lineage or ())
+            seen = self._servers.seen.min_seq(conn.welcome.lineage)
             if reply.code == NoLeader.code and seen is not None and sent.asked.min_seq > seen:
                 sent.is_ahead = True
                 self._servers.record(conn.address, refusal_by(conn.address, reply.exception()))

@@ -109,7 +109,7 @@ class RowReader(PipelinedReads[RowsGet | RowsScan, ReadResult]):
             self._servers.seen.confirm(row.seq for row in reply.page.rows)
         if self._rows_max and isinstance(asked, RowsScan):
             self._rows_max = _rows_that_fit(reply.page, self._rows_max)
-        return ReadResult(reply.page, conn.welcome.lineage or ())
+        return ReadResult(reply.page, conn.welcome.lineage)
 
 
 def _rows_that_fit(page: RowPage, rows_max: int) -> int:

@@ -103,8 +103,7 @@ class Table:
       trip to the leader.
     - ``min_seq``: it includes every write up to that seq, for example one that another program has passed on.
 
-    Calls raise `BadRequest` or `TypeError` for an invalid key or value, and `UnsupportedVersion` until all nodes
-    support tables.
+    Calls raise `BadRequest` or `TypeError` for an invalid key or value.
     """
 
     def __init__(self, name: str, context: RowAccess) -> None:

@@ -44,7 +44,7 @@ async def connect_to_leader(reader: RemoteReader) -> NodeLink:
     conn = await reader.dial(parse_address("leader_client", address))
     try:
         # Clients know the eras of the feed, and would misread the seqs of a log that has been restored since.
-        if shared_with(reader.lineage, conn.welcome.lineage or ()) != SEQ_MAX:
+        if shared_with(reader.lineage, conn.welcome.lineage) != SEQ_MAX:
             raise NoLeader(f"{address} is in another era than the feed")
         reply = await conn.ask(Status(reader.name), within_s=SILENCE_S)
         if not isinstance(reply, StatusReply) or reply.status.get("role") != "leader":

@@ -61,7 +61,7 @@ _IN_DISCONNECT = {
     ReasonCode.BAD_USER_NAME_OR_PASSWORD: ReasonCode.NOT_AUTHORIZED,
     ReasonCode.SERVER_UNAVAILABLE: ReasonCode.USE_ANOTHER_SERVER,
 }
-"""Substitutes for the codes that these packets may not have (2.4)."""
+"""Substitutes for the codes that CONNACK and DISCONNECT may not have (2.4)."""
 _USUAL_ENDS = (
     ReasonCode.SERVER_SHUTTING_DOWN,
     ReasonCode.SERVER_UNAVAILABLE,
