@@ -5,9 +5,11 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from lanyinglog.cli.terminal import output
+from lanyinglog.diagnostics.holds import advice_for_hold, why_held
+from lanyinglog.diagnostics.reports import LogReport
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport, archive_reports
 from lanyinglog.format.json_lines import utc_time
@@ -81,7 +83,11 @@ def erasure_of(info: Mapping[str, Any], now: float) -> tuple[int | None, str]:
     if info.get("problem"):
         return None, f"{stays}, because its leader cannot trim old entries: {info['problem']}"
     if info.get("held_bytes"):
-        return None, f"{stays}, for as long as the group {info['held_by']} holds back retention"
+        report = cast(LogReport, info)
+        return None, f"{stays}, for as long as {why_held(report)}: {advice_for_hold(report)}"
     at = int(now + info["max_age_s"] + ERASURE_S + ERASURE_S_PER_GB * info["file_bytes"] / 1e9)
     when = output.local_time(at * _NS)[:_MINUTES]
-    return at, f"the log {log} erases the data from the nodes' files by {when}. Backups made until then keep it"
+    erases = f"the log {log} erases the data from the nodes' files by {when}"
+    if info.get("held_for"):
+        erases += f", unless the group {info['held_by']} still holds jobs or dead letters of today by then"
+    return at, f"{erases}. Backups made until then keep it"

@@ -47,7 +47,7 @@ def print_group(row: dict[str, Any], form: str) -> None:
     output.print_table([group_cells(row)], columns, droppable=("mode", "filters"))
     output.note(_options(row["options"]))
     if row["missed"]:
-        removed = f"retention or a full list of dead letters removed up to {row['missed']:,} unprocessed messages"
+        removed = f"retention, new filters or a full list of dead letters took up to {row['missed']:,} messages"
         output.note(f"{removed}; that includes other topics, so it may have lost fewer, or none")
     if row["workers"]:
         _print_workers(row)
@@ -74,4 +74,5 @@ def _print_health(worker: dict[str, Any]) -> None:
 
 def _options(options: dict[str, Any]) -> str:
     backoff = format_backoff(options.get("backoff_ms", ()))
-    return f"ack timeout {options['ack_timeout_s']}s; max deliver {options['max_deliver']}; backoff {backoff}"
+    retries = f"ack timeout {options['ack_timeout_s']}s; max deliver {options['max_deliver']}; backoff {backoff}"
+    return f"{retries}; {'hold' if options['hold'] else 'no hold'}"

@@ -113,19 +113,21 @@ class AdministrationCalls(ABC):
         ack_timeout: int | timedelta | None = None,
         max_deliver: int | None = None,
         backoff: BackoffSchedule | None = None,
+        hold: bool | None = None,
     ) -> dict[str, Any]:
         """Changes the given options of a consumer group (see `work`), which keeps its progress and its workers.
 
-        ``backoff=[]`` restores the default. Returns the group's description. Raises `UnknownGroup`.
+        ``backoff=[]`` restores the default. Unfinished jobs that ``filter`` no longer matches count as ``missed``.
+        Returns the group's description. Raises `UnknownGroup`.
         """
-        options = group_options(filter, ack_timeout, backoff, max_deliver=max_deliver)
+        options = group_options(filter, ack_timeout, backoff, max_deliver=max_deliver, hold=hold)
         return await self.ask("group_set", group=check_group(group), **options)
 
     async def seek_group(self, group: str, to: str | int | datetime) -> dict[str, Any]:
         """Moves a consumer group to ``first``, ``new``, a seq, a `datetime`, or ``-50`` for its last 50 messages.
 
-        Earlier messages count as settled, and all others are delivered. Jobs in progress become ``lost``. Returns the
-        group's description. Raises `UnknownGroup`.
+        All messages from there on are delivered. A seek forward finishes the earlier ones, and a seek back none. Jobs
+        in progress become ``lost``. Returns the group's description. Raises `UnknownGroup`.
         """
         number = secrets.randbelow(SEQ_MAX) + 1
         return await self.ask("group_seek", group=check_group(group), to=seek_target(to), number=number)

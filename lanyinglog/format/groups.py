@@ -15,6 +15,7 @@ from typing import Any, Self
 
 from lanyinglog._version import __version__
 from lanyinglog.errors import BadRequest, BadTopic
+from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import check_filter, check_topic
 from lanyinglog.text.escaping import command
 from lanyinglog.text.values import Duration, parse_duration, seconds
@@ -24,7 +25,7 @@ GROUP_BYTES_MAX = 200
 """The longest name of a group in UTF-8. The topic of its dead letters needs some bytes more."""
 BACKOFF_STEPS_MAX = 32
 BACKOFF_MS_MAX = 366 * 24 * 3_600_000
-CHANGEABLE = ("filters", "ack_timeout_s", "max_deliver", "backoff_ms")
+CHANGEABLE = ("filters", "ack_timeout_s", "max_deliver", "backoff_ms", "hold")
 """The options that can be changed while the group exists."""
 DEAD = "$dead."
 """The topic of a group's dead letters begins with this, and ends with the group's name."""
@@ -48,9 +49,9 @@ class GroupSettings:
     """A consumer group's settings.
 
     A delivery fails if it is neither acknowledged nor extended within ``ack_timeout_s``. After ``max_deliver`` failures
-    the message becomes a dead letter; 0 means no limit. With ``hold``, retention keeps unprocessed messages.
-    ``backoff_ms`` has the delay after the first failure, the second and so on, and its last value repeats. If it is
-    empty, the delay doubles (`groups.delivery.acknowledgements`).
+    the message becomes a dead letter; 0 means no limit. With ``hold``, retention keeps unfinished jobs and pending dead
+    letters; `machine.default_hold` has its default. ``backoff_ms`` has the delay after the first failure, the second
+    and so on, and its last value repeats. If it is empty, the delay doubles (`groups.delivery.acknowledgements`).
     """
 
     filters: tuple[str, ...]
@@ -111,7 +112,26 @@ def _set_command(group: str, options: Mapping[str, Any]) -> str:
         words += ["--max-deliver", options["max_deliver"]]
     if "backoff_ms" in options:
         words += ["--backoff", format_backoff(options["backoff_ms"])]
+    if "hold" in options:
+        words.append("--hold" if options["hold"] else "--no-hold")
     return command("group set", group, options=words)
+
+
+def give_up_command(group: str, log: str) -> str:
+    """The command that lets retention remove the backlog of ``group`` in ``log``."""
+    options = ["--no-hold"]
+    if log != MAIN:
+        options += ["--log", log]
+    return command("group set", group, options=options)
+
+
+def advice_for_full_log(group: str, log: str) -> str:
+    """What to do about a full ``log`` whose retention waits for ``group``.
+
+    More workers are no cure, because a full log refuses what they publish, and their dead letters.
+    """
+    more_space = "to lose nothing, add disk space or raise store_bytes_max"
+    return f"{more_space}; to give up its backlog, run {give_up_command(group, log)}"
 
 
 def check_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -9,6 +9,7 @@ No message is copied for a session. It has a *position* in each log, and its sub
 
 from __future__ import annotations
 
+import hashlib
 import struct
 from collections.abc import Sequence
 from enum import Enum
@@ -17,6 +18,7 @@ from typing import Any, NamedTuple
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.results import Stored
 
+SHARED_DIGEST_CHARS = 16
 SESSIONS_MAX = 200_000
 SUBSCRIPTIONS_MAX = 10_000
 """Subscriptions of one session. It may have as many again that have ended, until its position passes them."""
@@ -321,3 +323,15 @@ class ClosedBy(Enum):
 
     TAKEOVER = "takeover"
     ADMIN = "admin"
+
+
+def shared_digest(patterns: Sequence[str], is_queue: bool) -> str:
+    """The last token in the name of a shared subscription's consumer group."""
+    words = ("", *patterns) if is_queue else patterns
+    return hashlib.sha256(" ".join(words).encode()).hexdigest()[:SHARED_DIGEST_CHARS]
+
+
+def is_shared_group(name: str, filters: Sequence[str]) -> bool:
+    """Whether a group is a shared subscription's. It has sorted its ``filters``, which puts ``a`` before ``a.>``."""
+    patterns = sorted(filters, reverse=True)
+    return any(name.endswith("." + shared_digest(patterns, is_queue)) for is_queue in (False, True))

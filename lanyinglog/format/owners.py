@@ -11,9 +11,11 @@ no setting, and no knowledge of how many users there are.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from enum import StrEnum
 from typing import NamedTuple
+
+from lanyinglog.errors import Forbidden
 
 ANYONE = "anyone"
 """The owner of what anonymous clients create."""
@@ -60,6 +62,14 @@ class Creator(NamedTuple):
 
     owner: str = ""
     may_hold: bool = True
+
+    def check_options(self, options: Mapping[str, object]) -> None:
+        """Raises `Forbidden` unless it may create a group with ``options``."""
+        if options.get("hold") is True and not self.may_hold:
+            raise Forbidden(
+                "a group with hold keeps the messages of all topics, so only a backend may create one: omit hold, or"
+                " give the key --backend"
+            )
 
 
 BACKEND = Creator()

@@ -15,7 +15,9 @@ from typing import Any
 import trio
 
 from lanyinglog.errors import BadRequest, UnknownGroup
-from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.groups import DEAD
+from lanyinglog.format.levels import SEEK_BACK_SINCE
+from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.format.topics import check_filter, uncovered
 from lanyinglog.groups.backlog_age import BacklogAge
 from lanyinglog.groups.backlog_count import BacklogCount
@@ -33,9 +35,10 @@ from lanyinglog.groups.delivery.diagnosis import (
 from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.group import MemberConnection
+from lanyinglog.groups.matching import count_matching, first_matching
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
-from lanyinglog.machine.groups import Group, check_change, encode_change, names_after
+from lanyinglog.machine.groups import Group, Settlement, check_change, encode_change, level_needed, names_after
 from lanyinglog.text.values import parse_time
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.monitoring import first_page
@@ -116,18 +119,47 @@ class GroupAdmin:
     async def group_pause(self, group: str, paused: bool) -> dict[str, Any]:
         return await self._change("pause", group, paused)
 
-    async def group_set(self, group: str, **options: Any) -> dict[str, Any]:
-        """Changes the options that are not None, and keeps the group's progress."""
+    async def group_set(self, group: str, dry_run: bool | None = None, **options: Any) -> dict[str, Any]:
+        """Changes the options that are not None, and keeps the group's progress. A ``dry_run`` changes nothing.
+
+        The result's ``discarded`` counts the unfinished jobs that new filters no longer match. They count as missed.
+        """
         changes = {name: value for name, value in options.items() if value is not None}
         if not changes:
-            raise BadRequest("nothing to change: give a filter, an ack timeout, max_deliver or a backoff")
+            raise BadRequest("nothing to change: give a filter, an ack timeout, max_deliver, a backoff or hold")
         term = await self._coordinator.term()
+        self._proposer.require_level(level_needed("set", changes), "changing hold")
         unasked: list[str] = []
+        unread = failed = 0
         if "filters" in self._known(group).settings.differing(changes):
             self._check_logs(group, [check_filter(text) for text in changes["filters"]])
             unasked = _unasked_filters(term.dispatcher(group), changes["filters"])
             await term.commit_skipped(group)
-        return {**await self._change("set", group, changes), "unasked_filters": unasked}
+            unread, failed = await self._jobs_outside(self._known(group), changes["filters"])
+        effects = {"unasked_filters": unasked, "discarded": unread + failed}
+        if dry_run:
+            return {**self._describe_in_full(term, group), **effects}
+        # Failed jobs are counted at their retry. The count comes first, so an election can only make it too high.
+        if unread:
+            await term.commit_settlements([Settlement(group, self._known(group).revision, RangeSet(), missed=unread)])
+        return {**await self._change("set", group, changes), **effects}
+
+    async def _jobs_outside(self, group: Group, filters: Sequence[str]) -> tuple[int, int]:
+        """Counts the unfinished jobs of ``group`` that ``filters`` do not match: those that have never failed, and
+        those that have.
+        """
+        reader = self._reader
+        removed = list(uncovered(group.settings.filters, by=filters))
+        if not removed:
+            return 0, 0
+
+        async def count(spans: Sequence[Range]) -> int:
+            with_removed = await count_matching(reader, [*removed, *filters], spans)
+            return max(0, with_removed - await count_matching(reader, filters, spans))
+
+        unread = group.done.missing(reader.first_seq, reader.last_seq + 1)
+        failed = list(RangeSet.of_numbers(group.failed.within(reader.first_seq, SEQ_MAX)))
+        return await count(unread), await count(failed)
 
     def _check_logs(self, group: str, filters: Sequence[str]) -> None:
         """Raises unless a group's new ``filters`` fit this log. A group that was made for one log of several may stay
@@ -139,9 +171,38 @@ class GroupAdmin:
         routes.check_reader(self._reader.name, filters)
 
     async def group_seek(self, group: str, to: str, number: int) -> dict[str, Any]:
-        """Moves a group, so that it has settled all messages before ``to`` and no others. ``number`` is a random id."""
+        """Moves a group, so that it delivers all messages from ``to`` on. ``number`` is a random id.
+
+        A seek forward settles all earlier messages, and a seek back none.
+        """
         await self._coordinator.term()
-        return await self._change("seek", group, await self._seq_of(to.strip(), self._known(group)), number)
+        start = await self._seq_of(to.strip(), self._known(group))
+        if self._reader.level >= SEEK_BACK_SINCE and await self._is_back(self._known(group), start):
+            return await self._change("seek_back", group, start, number, await self._redriven(group, start))
+        return await self._change("seek", group, start, number)
+
+    async def _is_back(self, group: Group, start: int) -> bool:
+        """Whether a seek to ``start`` goes back: it repeats a finished job, or else leads to no job at all and lies
+        before the group's position. Messages of other topics are done too, so ``done`` alone does not tell.
+        """
+        reader, filters = self._reader, group.settings.filters
+        finished = RangeSet(group.done.within(start, SEQ_MAX))
+        for seq in group.failed.within(start, SEQ_MAX):
+            finished.remove(seq, seq + 1)
+        if await first_matching(reader, filters, finished) is not None:
+            return True
+        if start > group.floor:
+            return False
+        return await first_matching(reader, filters, RangeSet([(start, SEQ_MAX)])) is None
+
+    async def _redriven(self, name: str, start: int) -> list[int]:
+        """The seqs of the group's dead letters from ``start`` on that are redriven, and not finished yet."""
+        failed = RangeSet.of_numbers(self._known(name).failed.within(start, SEQ_MAX))
+        redriven = []
+        while (seq := await first_matching(self._reader, [DEAD + name], failed)) is not None:
+            redriven.append(seq)
+            failed.remove(0, seq + 1)
+        return redriven
 
     async def _seq_of(self, to: str, group: Group) -> int:
         reader = self._reader

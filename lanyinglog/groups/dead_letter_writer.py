@@ -27,6 +27,7 @@ from lanyinglog.log.proposer import LogProposer
 from lanyinglog.machine.commands import KIND_TRANSACTION, join_transaction
 from lanyinglog.machine.groups import (
     LETTERS_MAX,
+    Group,
     Settlement,
 )
 from lanyinglog.machine.transaction import Preconditions
@@ -45,6 +46,8 @@ class WritingTerm(Protocol):
     budget: WorkBudget
 
     def is_current(self, active: ActiveGroup) -> bool: ...
+
+    def keeps_all_letters(self, group: Group) -> bool: ...
 
     def charge(self, active: ActiveGroup, messages: int, size: int) -> float: ...
 
@@ -83,12 +86,13 @@ class DeadLetterWriter:
         """Counts as missed, and then drops, the oldest dead letters that ``count`` new ones could push off the list.
 
         The state machine would drop them uncounted, and must do the same in every release. The count is committed
-        first, so an election in between can only make it too high.
+        first, so an election in between can only make it too high. A group with ``hold`` drops none: it stops
+        delivering, and its list grows by the jobs that are running.
         """
         active = self._active
         name, group = active.dispatcher.name, active.dispatcher.group
         excess = len(group.letters) + count - LETTERS_MAX
-        if excess <= 0 or active.is_over:
+        if excess <= 0 or active.is_over or self._term.keeps_all_letters(group):
             return
         oldest = list(islice(group.letters, excess))
         missed = sum(stop - start for start, stop in oldest)

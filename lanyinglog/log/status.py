@@ -124,3 +124,5 @@ class Figures:
     """As of the last checkpoint."""
     edges: Sequence[Mapping[str, Any]] = ()
     """The rows of the operation ``edges``."""
+    held_bytes: Mapping[str, int] = field(default_factory=dict)
+    """`Driver.held_bytes`."""

@@ -23,6 +23,7 @@ Invariants
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -46,6 +47,10 @@ twice what the write adds.
 IDLE_ENTRIES_MAX = 8
 """More expired entries than this are trimmed without a look at them. An idle log comes to rest with a few trims."""
 UNLIMITED_EXCESS_BYTES_MAX = 256 << 20
+HELD_S_MIN = 3.0
+"""A hold is reported once it has kept a message for this long beyond the limits. Until then the group may only be about
+to settle messages of other topics (`groups.holding`).
+"""
 STEADY_CLOCK_S = 3600
 """A wall clock is trusted after it has been steady for this long, compared with the monotonic clock."""
 CLOCK_STEP_NS = 10 * 10**9
@@ -82,7 +87,10 @@ class Trimmer:
         self.table_bytes = 0
         """The size of all tables, which is about that of a snapshot."""
         self.held_bytes = 0
-        """Bytes beyond the limits that only a consumer group retains, as of the leader's last check."""
+        """Bytes beyond the limits that only a consumer group retains, as of the leader's last check (`HELD_S_MIN`)."""
+        self.wanted_seq: int | None = None
+        """Where the log would begin by its limits alone, as of that check. None if no limit applies."""
+        self._wanted_seqs: deque[tuple[float, int]] = deque()  # its values of the last `HELD_S_MIN`, and one older
         self.damage: CorruptEntry | None = None
         """The damage that stops trimming, or None."""
         self.obstacle: CorruptEntry | None = None
@@ -106,7 +114,7 @@ class Trimmer:
         retention, steady_s = machine.log_start.retention, self._steady_s(now, wall_ns)
         if retention.age_s is not None and steady_s < min(retention.age_s, STEADY_CLOCK_S):
             retention = replace(retention, age_s=None)
-        self.held_bytes = 0
+        self.held_bytes, self.wanted_seq = 0, None
         if retention.is_unlimited:
             return None
         log = LogExtent(
@@ -122,12 +130,34 @@ class Trimmer:
         )
         try:
             point, self.obstacle = trim_point(retention, log, now_ns=wall_ns), None
+            wanted = point
             if log.held_seq <= log.last_seq:
                 wanted = trim_point(retention, replace(log, held_seq=SEQ_MAX), now_ns=wall_ns)
+            self.wanted_seq = log.first_seq if wanted is None else wanted.first_seq
+            if log.held_seq < self._wanted_a_while_ago(now, self.wanted_seq):
                 self.held_bytes = _bytes_between(log, point, wanted)
         except CorruptEntry as error:
             point, self.obstacle = None, error
         return point
+
+    def _wanted_a_while_ago(self, now: float, wanted_seq: int) -> int:
+        """Notes ``wanted_seq``, and returns its value of `HELD_S_MIN` ago, or 0."""
+        history = self._wanted_seqs
+        if not history or now - history[-1][0] >= HELD_S_MIN / 10:
+            history.append((now, wanted_seq))
+        while len(history) > 1 and now - history[1][0] >= HELD_S_MIN:
+            history.popleft()
+        noted_at, seq = history[0]
+        if now - noted_at < HELD_S_MIN:
+            return 0
+        return seq
+
+    @property
+    def holder(self) -> str | None:
+        """The group, or `OUTBOX`, that keeps messages which the limits have given up at the leader's last check."""
+        if self.wanted_seq is None or self._machine.held_seq >= self.wanted_seq:
+            return None
+        return self._machine.holder
 
     def _is_only_trims(self, indexes: range) -> bool:
         if len(indexes) > IDLE_ENTRIES_MAX:

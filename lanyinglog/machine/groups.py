@@ -35,9 +35,17 @@ from lanyinglog.errors import BadRequest, Busy, LanyingError, Lost, ProtocolErro
 from lanyinglog.format import codec
 from lanyinglog.format.batch import crc32c
 from lanyinglog.format.groups import CHANGEABLE, GroupSettings, Mode, check_group
-from lanyinglog.format.levels import GROUP_CHANGES_SINCE, MANY_GAPS_SINCE, MISSED_CLEARED_SINCE, OWNERS_SINCE
+from lanyinglog.format.levels import (
+    GROUP_CHANGES_SINCE,
+    HOLD_SINCE,
+    MANY_GAPS_SINCE,
+    MISSED_CLEARED_SINCE,
+    OWNERS_SINCE,
+    SEEK_BACK_SINCE,
+)
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.ranges import ENDLESS, RangeSet
+from lanyinglog.machine.default_hold import holds_by_default
 from lanyinglog.machine.failures import Failure, Failures
 from lanyinglog.machine.letter_index import LetterIndex
 from lanyinglog.machine.recent_changes import RecentChanges
@@ -54,6 +62,7 @@ FAILED_MAX = 10_000
 flight may still fail.
 """
 LETTERS_MAX = GAPS_MAX
+"""Ranges of dead letters. Beyond that a group with ``hold`` delivers nothing, and any other forgets its oldest."""
 SETTLED_AT_ONCE_MAX = 16_384
 """Ranges and failed messages of all groups that one entry settles. Each takes some ten bytes, and 35 at most."""
 FORMER_MAX = 64
@@ -119,10 +128,26 @@ class Group:
         """How many messages are leased to fetch requests at ``wall_ns``."""
         return sum(1 for seq in self.failed.fetched() if self.failed[seq].due_ns > wall_ns)
 
+    def oldest_job(self, first_seq: int) -> int:
+        """The first seq from ``first_seq`` on that may still be open."""
+        return min(self.done.next_missing(first_seq), self.failed.first_from(first_seq))
+
+    def oldest_needed(self, first_seq: int) -> int:
+        """The first seq from ``first_seq`` on that may still be open, or is a pending dead letter."""
+        return min(self.oldest_job(first_seq), self.letters.next_member(first_seq) or SEQ_MAX)
+
+    def keeps_all_letters(self, level: int) -> bool:
+        """Whether its list of dead letters may grow beyond `LETTERS_MAX`, in a log of that feature level."""
+        return self.settings.hold and level >= HOLD_SINCE
+
     @property
-    def oldest(self) -> int:
-        """The first seq that may still be open."""
-        return min(self.floor + 1, self.failed.first_from(0))
+    def has_too_many_letters(self) -> bool:
+        """Whether it must wait for an operator, because it has ``hold`` and its list of dead letters is full."""
+        return self.settings.hold and len(self.letters) >= LETTERS_MAX
+
+    @property
+    def is_delivering(self) -> bool:
+        return not self.paused and not self.has_too_many_letters
 
     def gaps_before(self, seq: int) -> int:
         """How many ranges of ``done`` begin before ``seq``."""
@@ -238,8 +263,9 @@ class Groups:
         self.held: Counter[str] = Counter()
         """How many groups each owner has."""
         self.letter_index = LetterIndex()
-        self._holding: set[str] = set()  # groups with ``hold``
-        self._oldest: list[tuple[int, str]] = []  # a heap of those, by a lower bound of their oldest open seq
+        self.holding: dict[str, None] = {}
+        """The names of the groups with ``hold``."""
+        self._oldest: list[tuple[int, str]] = []  # a heap of those, by a lower bound of `Group.oldest_needed`
         self._changed: set[bytes] = set()
 
     # --------------------------------------------------------------------------------------------------- commands
@@ -267,12 +293,13 @@ class Groups:
         if why:
             raise BadRequest(f"{why}: use the same groups again, or have some removed")
         done = RangeSet([(0, max(1, min(start, at.last_seq + 1)))])
-        self.table[name] = Group(GroupSettings.of(options), at.entry, done, owner=owner)
+        settings = GroupSettings.of(options)
+        if options.get("hold") is None and at.level >= HOLD_SINCE:
+            settings = replace(settings, hold=holds_by_default(name, settings.filters, owner))
+        self.table[name] = Group(settings, at.entry, done, owner=owner)
         add_held(self.held, owner, 1)
         self._changed.add(name.encode())
-        if self.table[name].settings.hold:
-            self._holding.add(name)
-            self._note_oldest(name, self.table[name].oldest)
+        self._note_hold(name)
 
     def why_not_more(self, owner: str, more: int) -> str | None:
         """Why ``more`` groups would exceed the share of ``owner``, or None."""
@@ -280,36 +307,47 @@ class Groups:
             return None
         return shared_limit().refusal(held=self.held[owner], used=len(self.table), more=more)
 
-    def _note_oldest(self, name: str, oldest: int) -> None:
-        """Records a new lower bound for the oldest open seq of a group with ``hold``."""
-        heappush(self._oldest, (oldest, name))
-        if len(self._oldest) > 2 * len(self._holding) + 1_000:
+    def _note_hold(self, name: str) -> None:
+        """Records whether a group has ``hold``. Call it also when the group may need older messages than before."""
+        if not self.table[name].settings.hold:
+            self.holding.pop(name, None)
+            return
+        self.holding[name] = None
+        heappush(self._oldest, (0, name))
+        if len(self._oldest) > 2 * len(self.holding) + 1_000:
             newest_first = sorted(self._oldest, reverse=True)
-            left = {holder: oldest for oldest, holder in newest_first if holder in self._holding}
+            left = {holder: oldest for oldest, holder in newest_first if holder in self.holding}
             self._oldest = sorted((oldest, holder) for holder, oldest in left.items())
 
-    @property
-    def holder(self) -> str | None:
-        """The name of the group with ``hold`` that lags most, or None. There may be 200,000, so the heap is updated
-        lazily.
+    def holder(self, first_seq: int) -> str | None:
+        """The name of the group with ``hold`` that lags most in a log that begins at ``first_seq``, or None.
+
+        There may be 200,000, so the heap is updated lazily. That relies on ``first_seq`` never falling.
         """
         while self._oldest:
-            oldest, name = self._oldest[0]
-            if name not in self._holding:
+            bound, name = self._oldest[0]
+            if name not in self.holding:
                 heappop(self._oldest)
-            elif oldest < self.table[name].oldest:
-                heapreplace(self._oldest, (self.table[name].oldest, name))
-            else:
+                continue
+            oldest = self.table[name].oldest_needed(first_seq)
+            if oldest <= bound:
                 return name
+            heapreplace(self._oldest, (oldest, name))
         return None
 
-    @property
-    def held_seq(self) -> int:
-        """The seq from which retention must keep messages, because a group with ``hold`` has not settled them."""
-        holder = self.holder
+    def held_seq(self, first_seq: int) -> int:
+        """The seq from which retention must keep messages, because the `holder` needs them."""
+        holder = self.holder(first_seq)
         if holder is None:
             return SEQ_MAX
-        return self.table[holder].oldest
+        return self.table[holder].oldest_needed(first_seq)
+
+    def adopt_default_hold(self, at: ApplyContext) -> None:
+        """Gives ``hold`` to the existing groups that have it by default, when the log reaches `HOLD_SINCE`."""
+        for name, group in list(self.table.items()):
+            if not group.settings.hold and holds_by_default(name, group.settings.filters, group.owner):
+                self._set(name, at, {"hold": True})
+                self.recent.note(name)
 
     def _remove(self, name: str, at: ApplyContext) -> None:
         group = self._known(name)
@@ -317,7 +355,7 @@ class Groups:
         self._changed.add(name.encode())
         del self.table[name]
         add_held(self.held, group.owner, -1)
-        self._holding.discard(name)
+        self.holding.pop(name, None)
 
     def _set(self, name: str, at: ApplyContext, options: Mapping[str, Any]) -> None:
         """Changes some settings. What is settled, failed or skipped stays so."""
@@ -334,23 +372,45 @@ class Groups:
             group = self.table[name] = replace(group, changed_at=at.entry)
         group.settings, group.former = settings, tuple(former)
         self._changed.add(name.encode())
+        self._note_hold(name)
 
     def _seek(self, name: str, at: ApplyContext, start: int, id: int) -> None:
         """Settles all messages before ``start``, and opens all others. Dead letters stay listed."""
         group = self._known(name)
-        if type(start) is not int or type(id) is not int or id < 1:
-            raise ValueError(f"a seek to {start!r} with the id {id!r}")
+        _check_seek(start, id)
         if id == group.seek_id:
             return
-        done = RangeSet(group.letters)
-        done.add(0, max(1, min(start, at.last_seq + 1)))
+        done = RangeSet([(0, max(1, min(start, at.last_seq + 1)))])
+        moved = self._move(name, at, id, done, kept=())
+        moved.cleared = min(group.cleared, group.missed)  # the rest is never counted, and would hide later losses
+
+    def _seek_back(self, name: str, at: ApplyContext, start: int, id: int, redriven: Sequence[int]) -> None:
+        """Opens all messages from ``start`` on, and settles none. Dead letters stay listed.
+
+        Those that are ``redriven`` stay failed: they match no filter, so they would not be delivered again.
+        """
+        group = self._known(name)
+        _check_seek(start, id)
+        if id == group.seek_id:
+            return
+        kept = [*group.failed.within(0, start), *(seq for seq in redriven if seq in group.failed)]
+        self._move(name, at, id, RangeSet(group.done.within(0, max(1, start))), kept=kept)
+
+    def _move(self, name: str, at: ApplyContext, id: int, done: RangeSet, *, kept: Sequence[int]) -> Group:
+        """Begins a revision in which only ``done`` and the dead letters are done, and only ``kept`` have failed."""
+        group = self.table[name]
+        failed = Failures()
+        for seq in kept:
+            failed[seq] = group.failed[seq]
+            done.add(seq, seq + 1)
+        for start, stop in group.letters:
+            done.add(start, stop)
         self._changed.update(_key(name, seq) for seq in group.failed)
         self._changed.add(name.encode())
-        moved = replace(group, done=done, failed=Failures(), changed_at=at.entry, sought_at=at.entry, seek_id=id)
-        moved.cleared = min(group.cleared, group.missed)  # the rest is never counted, and would hide later losses
+        moved = replace(group, done=done, failed=failed, changed_at=at.entry, sought_at=at.entry, seek_id=id)
         self.table[name] = moved
-        if name in self._holding:
-            self._note_oldest(name, moved.oldest)
+        self._note_hold(name)
+        return moved
 
     def _pause(self, name: str, at: ApplyContext, paused: bool) -> None:
         self._known(name).paused = bool(paused)
@@ -359,8 +419,6 @@ class Groups:
     def _redrive(self, name: str, at: ApplyContext, start: int, stop: int) -> None:
         """Redelivers dead letters ``start`` to ``stop``, until `FAILED_MAX` messages are waiting."""
         group = self._known(name)
-        if name in self._holding:
-            self._note_oldest(name, 0)
         for first, last in group.letters.within(start, stop):
             for seq in range(first, last):
                 if len(group.failed) >= FAILED_MAX:
@@ -437,7 +495,7 @@ class Groups:
                 return Lost(f"message {seq} of group {name!r} was already acknowledged, so nothing was published")
         return None
 
-    def take(self, conditions: Sequence[tuple[str, int, int]], letter: int | None) -> None:
+    def take(self, conditions: Sequence[tuple[str, int, int]], letter: int | None, level: int = HOLD_SINCE) -> None:
         """Settles the messages of a committed transaction. ``letter`` is the seq of its dead letter, if any."""
         for name, _, seq in conditions:
             group = self.table[name]
@@ -449,7 +507,7 @@ class Groups:
                 self.letter_index.note_letter((name, group.number), seq=letter, source=seq)
                 group.letters.add(letter, letter + 1)
                 group.done.add(letter, letter + 1)  # not delivered unless it is redriven
-                if len(group.letters) > LETTERS_MAX:
+                if len(group.letters) > LETTERS_MAX and not group.keeps_all_letters(level):
                     group.letters.remove(*next(iter(group.letters)))
 
     # ----------------------------------------------------------------------------------------------- checkpoint
@@ -489,8 +547,13 @@ class Groups:
             if is_failure:
                 self.table[name.decode()].failed[_SEQ.unpack(seq)[0]] = Failure(*codec.unpack(row))
         self.held = Counter(group.owner for group in self.table.values() if group.owner)
-        self._holding = {name for name, group in self.table.items() if group.settings.hold}
-        self._oldest = sorted((self.table[name].oldest, name) for name in self._holding)
+        self.holding = {name: None for name, group in self.table.items() if group.settings.hold}
+        self._oldest = [(0, name) for name in self.holding]
+
+
+def _check_seek(start: int, id: int) -> None:
+    if type(start) is not int or type(id) is not int or id < 1:
+        raise ValueError(f"a seek to {start!r} with the id {id!r}")
 
 
 def _key(name: str, seq: int) -> bytes:
@@ -502,6 +565,7 @@ _CHANGES: Mapping[str, Callable[..., None]] = {
     "remove": Groups._remove,
     "set": Groups._set,
     "seek": Groups._seek,
+    "seek_back": Groups._seek_back,
     "pause": Groups._pause,
     "redrive": Groups._redrive,
     "drop": Groups._drop,
@@ -511,6 +575,10 @@ _CHANGES: Mapping[str, Callable[..., None]] = {
 
 def level_needed(verb: str, *values: Any) -> int:
     """The feature level that a command for one group needs, beyond that of groups as such."""
+    if verb == "seek_back":
+        return SEEK_BACK_SINCE
+    if verb == "set" and bool(values) and values[0].get("hold") is not None:
+        return HOLD_SINCE
     if verb == "create" and len(values) > 2:
         return OWNERS_SINCE
     if verb == "clear":
@@ -523,8 +591,9 @@ def level_needed(verb: str, *values: Any) -> int:
 
 def encode_change(verb: str, group: str, *values: object) -> bytes:
     """The body of a command for one group: ``create`` with options, the first seq and perhaps an owner, ``remove``,
-    ``pause`` with true or false, ``set`` with options, ``seek`` with a seq and a random id, ``redrive`` and ``drop``
-    with a range of dead letters, ``clear`` with a count of missed messages and the log's first seq."""
+    ``pause`` with true or false, ``set`` with options, ``seek`` with a seq and a random id, ``seek_back`` with those
+    and the seqs of redriven dead letters, ``redrive`` and ``drop`` with a range of dead letters, ``clear`` with a count
+    of missed messages and the log's first seq."""
     assert verb in _CHANGES
     return codec.pack([verb, group, *values])
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from lanyinglog.format.levels import UNLIMITED_TOPICS_SINCE
+from lanyinglog.format.levels import HOLD_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.mqtt_sessions import OUTBOX, RETAINED_TABLE
 from lanyinglog.format.results import Stored
@@ -85,6 +85,7 @@ class StateParts:
         self.topics: TopicTable = self.parts[TopicTable]
         self.log_start: LogStart = self.parts[LogStart]
         self.groups: Groups = self.parts[Groups]
+        self.log_start.held_seq = self.groups.held_seq
         self.delayed: DelayedBatches = self.parts[DelayedBatches]
         self.purges: Purges = self.parts[Purges]
         self.mqtt: MqttSessions = self.parts[MqttSessions]
@@ -120,14 +121,14 @@ class StateParts:
     @property
     def holder(self) -> str | None:
         """What holds retention back most: a group, or `OUTBOX`."""
-        if self.mqtt.outbox.held_seq < self.groups.held_seq:
+        if self.mqtt.outbox.held_seq < self.groups.held_seq(self.log_start.first_seq):
             return OUTBOX
-        return self.groups.holder
+        return self.groups.holder(self.log_start.first_seq)
 
     @property
     def held_seq(self) -> int:
         """The seq from which `holder` still needs the messages."""
-        return min(self.groups.held_seq, self.mqtt.outbox.held_seq)
+        return min(self.groups.held_seq(self.log_start.first_seq), self.mqtt.outbox.held_seq)
 
     @property
     def rows_since_checkpoint(self) -> int:
@@ -141,9 +142,11 @@ class StateParts:
             if run.table == RETAINED_TABLE:
                 self.mqtt.note_retained(run.keys, stored.first_seq + stored.count - 1)
 
-    def _after_command(self, kind: int, level_before: int) -> None:
+    def _after_command(self, kind: int, at: ApplyContext) -> None:
         """Lets the other parts follow a command that has changed one."""
-        if level_before < UNLIMITED_TOPICS_SINCE <= self.level:
+        if at.level < HOLD_SINCE <= self.level:
+            self.groups.adopt_default_hold(at)
+        if at.level < UNLIMITED_TOPICS_SINCE <= self.level:
             self.purges.adopt(self.topics.purged_seqs())
             self.topics.clear()
         if kind == KIND_TRIM:

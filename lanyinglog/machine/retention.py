@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest, ProtocolError
 from lanyinglog.format import codec
+from lanyinglog.format.levels import HOLD_SINCE
 from lanyinglog.limits import RETENTION_BOUNDS as BOUNDS
 from lanyinglog.machine.state_part import ApplyContext, OneRow
 from lanyinglog.store.record_search import first_where
@@ -92,6 +93,8 @@ class LogStart(OneRow):
     def __init__(self) -> None:
         self.retention = Retention()
         self.first_index = self.first_seq = 1
+        self.held_seq: Callable[[int], int] = lambda first_seq: SEQ_MAX
+        """`groups.Groups.held_seq`."""
 
     def configure(self, body: bytes, at: ApplyContext) -> None:
         try:
@@ -108,6 +111,9 @@ class LogStart(OneRow):
             or not self.first_seq <= point.first_seq <= at.last_seq + 1
         ):
             raise BadRequest(f"a trim to {point}; the log begins at entry {self.first_index}, seq {self.first_seq}")
+        # A group may have been created or moved back since the leader chose the point.
+        if at.level >= HOLD_SINCE and point.first_seq > self.held_seq(self.first_seq):
+            raise BadRequest(f"a trim to {point}, which would remove messages that a group holds")
         (self.first_index, self.first_seq), self.changed = point, True
 
     def encode(self) -> bytes:

@@ -117,7 +117,7 @@ class StateMachine(StateParts):
             result = apply(self.parts[part], body, at)
         except BadRequest as error:
             return error
-        self._after_command(kind, at.level)
+        self._after_command(kind, at)
         if result is None:
             return Stored(self.last_seq + 1, 0, timestamp)
         return Stored(self.last_seq + 1, 0, result)  # a part's result travels in place of the timestamp
@@ -203,7 +203,7 @@ class StateMachine(StateParts):
         dead_letter_seq = None
         if preconditions.is_dead_letter:
             dead_letter_seq = ack.first_seq
-        self.groups.take(preconditions.settles, dead_letter_seq)
+        self.groups.take(preconditions.settles, dead_letter_seq, self.level)
         if preconditions.delayed_key is not None:
             self.delayed.take(preconditions.delayed_key)
             self.delayed.note_outcome(preconditions.delayed_key, ack.first_seq, self.level)

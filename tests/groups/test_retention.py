@@ -30,7 +30,7 @@ async def leading(topic="a", start=11):
     async with open_sessions(service) as at:
         at.nursery.start_soon(at.context.coordinator.run)
         await at.context.coordinator.term()
-        await service.commit(KIND_GROUP, encode_change("create", "g", {"filters": ["a"]}, start))
+        await service.commit(KIND_GROUP, encode_change("create", "g", {"filters": ["a"], "hold": False}, start))
         yield service, GroupAdmin(service, at.context.coordinator), at
 
 

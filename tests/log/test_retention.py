@@ -12,7 +12,7 @@ from support.log.single_node import MESSAGE, publish, with_log
 from lanyinglog.cli.recovery.backup_contents import finish_trim, replay
 from lanyinglog.errors import BadRequest, Trimmed
 from lanyinglog.format.ranges import RangeSet
-from lanyinglog.log import applier
+from lanyinglog.log import applier, trimmer
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.hooks import CoreHooks
@@ -39,7 +39,9 @@ async def read(service: LogService, after: int) -> list[int]:
     return [item.first_seq for item in page.items]
 
 
-async def test_retention_waits_for_a_group_that_wants_it_and_says_what_that_costs(tmp_path: Path) -> None:
+async def test_retention_waits_for_a_group_that_wants_it_and_says_what_that_costs(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(trimmer, "HELD_S_MIN", 0)
+
     async def use(service: LogService) -> None:
         while (await service.admin.log_info())["level"] < FeatureLevel.KNOWN:
             await publish(service, 1)

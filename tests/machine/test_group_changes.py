@@ -57,11 +57,12 @@ def test_a_retried_seek_does_not_undo_the_work_since() -> None:
 
 def test_a_seek_backwards_makes_retention_wait() -> None:
     log = Log()
+    change(log, "remove")
     log.give(KIND_GROUP, encode_change("create", "held", {"filters": ["orders"], "hold": True}, 9))
     log.give(KIND_GROUP, encode_change("create", "other", {"filters": ["orders"], "hold": True}, 5))
-    assert log.machine.groups.held_seq == 5
+    assert log.machine.groups.held_seq(1) == 5
     log.give(KIND_GROUP, encode_change("seek", "held", 2, 7))
-    assert log.machine.groups.held_seq == 2
+    assert log.machine.groups.held_seq(1) == 2
 
 
 def test_new_filters_keep_progress_and_void_what_the_old_ones_skipped_too_late() -> None:

@@ -102,8 +102,8 @@ def test_retention_waits_for_the_group_that_is_furthest_behind(seed: int) -> Non
         elif group.is_open(seq):
             preconditions = Preconditions([(name, group.number, seq)], is_dead_letter=source.random() < 0.5).encode()
             log.give(KIND_TRANSACTION, join_transaction(preconditions, _batch("letters", 1)))
-        held = [one.oldest for one in log.machine.groups.table.values() if one.settings.hold]
-        assert log.machine.groups.held_seq == min(held, default=SEQ_MAX)
+        held = [one.oldest_needed(1) for one in log.machine.groups.table.values() if one.settings.hold]
+        assert log.machine.groups.held_seq(1) == min(held, default=SEQ_MAX)
 
 
 def test_retention_does_not_look_at_every_group_that_it_waits_for(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,10 +111,11 @@ def test_retention_does_not_look_at_every_group_that_it_waits_for(monkeypatch: p
     log = Log()
     for number in range(200):
         log.give(KIND_GROUP, encode_change("create", f"g{number}", {"filters": ["orders"], "hold": True}, 1))
+    log.machine.groups.held_seq(1)  # the first call looks at each new group once
     looks = []
-    oldest = Group.oldest.fget
-    monkeypatch.setattr(Group, "oldest", property(lambda group: looks.append(group) or oldest(group)))
-    assert log.machine.groups.held_seq == 1
+    oldest = Group.oldest_needed
+    monkeypatch.setattr(Group, "oldest_needed", lambda group, seq: looks.append(group) or oldest(group, seq))
+    assert log.machine.groups.held_seq(1) == 1
     assert len(looks) <= 3
 
 

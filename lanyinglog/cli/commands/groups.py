@@ -51,6 +51,7 @@ def info(name: str, client: Client, form: str) -> None:
 @group.command(name="set", cls=Command)
 @click.option("--filter", "filters", multiple=True, metavar="FILTER", help="Replaces all filters. May be repeated.")
 @retry_options
+@click.option("--hold/--no-hold", default=None, help="Whether retention keeps its unfinished jobs and dead letters.")
 @of_group
 def set_options(
     name: str,
@@ -58,6 +59,7 @@ def set_options(
     ack_timeout: float | None,
     max_deliver: int | None,
     backoff: str | None,
+    hold: bool | None,
     client: Client,
     form: str,
 ) -> None:
@@ -65,9 +67,10 @@ def set_options(
 
     New filters apply to all messages that the group has not read or finished yet. The last delay of --backoff repeats.
     """
-    if not filters and (ack_timeout, max_deliver, backoff) == (None, None, None):
-        raise ConfigError("nothing to change: give --filter, --ack-timeout, --max-deliver or --backoff")
-    row = client.set_group(name, filter=list(filters) or None, **retry_arguments(ack_timeout, max_deliver, backoff))
+    if not filters and (ack_timeout, max_deliver, backoff, hold) == (None, None, None, None):
+        raise ConfigError("nothing to change: give --filter, --ack-timeout, --max-deliver, --backoff or --hold")
+    retries = retry_arguments(ack_timeout, max_deliver, backoff)
+    row = client.set_group(name, filter=list(filters) or None, hold=hold, **retries)
     print_group(row, form)
     if row.get("unasked_filters"):
         unasked = f"running workers now get {', '.join(row['unasked_filters'])}, which they did not ask for"
@@ -85,14 +88,14 @@ def set_options(
 def seek(name: str, to: str, client: Client, form: str) -> None:
     """Move GROUP back to process messages again, or forward to skip them.
 
-    All messages before the position count as finished, and all others are delivered. Jobs in progress are lost to their
-    workers. Dead letters stay.
+    All messages from the position on are delivered. A seek forward finishes the earlier ones, and a seek back none.
+    Jobs in progress are lost to their workers. Dead letters stay.
     """
     time_ns = parse_time(to, now_ns=time.time_ns(), is_local=True)  # the node would take it for UTC
     before = client.ask("group_info", group=name)["floor"] + 1
     position = to if time_ns is None else f"{time_ns}ns"
     row = client.seek_group(name, position)
-    if output.is_table(form):
+    if output.is_table(form) and before != row["floor"] + 1:  # a seek back leaves it at an older unfinished job
         output.note(f"moved {name} from seq {before} to seq {row['floor'] + 1}")
     print_group(row | {"floor_before": before - 1}, form)
 

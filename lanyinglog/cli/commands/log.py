@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import click
 
@@ -23,9 +23,10 @@ from lanyinglog.cli.terminal.units import (
 )
 from lanyinglog.cli.warnings import confirmation, escaped_names
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
+from lanyinglog.diagnostics.holds import advice_for_hold, why_held
+from lanyinglog.diagnostics.reports import LogReport
 from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError
 from lanyinglog.format.json_lines import utc_time
-from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.text import values
 
@@ -163,9 +164,10 @@ def _print(info: dict[str, Any], form: str) -> None:
         output.note(f"tables: {info['tables']:,}; rows: {info['table_rows']:,}")
     if info.get("held_bytes"):
         size = shown_size(info["held_bytes"])
-        why = f"group {info['held_by']} is behind or has no worker"
-        why = "MQTT messages wait for another log" if info["held_by"] == OUTBOX else why
-        output.note(f"{size} exceed the limits, and are kept only because {why}")
+        report = cast(LogReport, info)
+        output.note(
+            f"{size} exceed the limits, and are kept only because {why_held(report)}: {advice_for_hold(report)}"
+        )
     if info.get("problem"):
         output.note(f"the leader cannot trim old entries: {info['problem']}")
 

@@ -66,6 +66,9 @@ def _parse_headers(given: Sequence[str]) -> dict[str, str]:
     return headers
 
 
+_HOLD = "Whether retention keeps undelivered messages and dead letters."
+
+
 @click.group()
 def webhook() -> None:
     """Send messages to HTTP endpoints, signed and with retries. See docs/webhooks.md."""
@@ -76,7 +79,7 @@ def webhook() -> None:
 @click.argument("url")
 @click.option("--filter", "filters", multiple=True, required=True, metavar="FILTER", help="Topics to send. Repeatable.")
 @click.option("--from", "start", default="new", show_default=True, metavar="START", help="first, new, a seq or a time.")
-@click.option("--hold", is_flag=True, help="Keep undelivered messages beyond the retention limits.")
+@click.option("--hold/--no-hold", default=None, help=f"{_HOLD}  [--hold]")
 @click.option("--backoff", metavar="DELAYS", help="Delays between attempts.  [5s,5m,30m,2h,5h,10h,14h,20h,24h]")
 @_settings
 @with_client()
@@ -85,7 +88,7 @@ def add(
     url: str,
     filters: tuple[str, ...],
     start: str,
-    hold: bool,
+    hold: bool | None,
     backoff: str | None,
     headers: tuple[str, ...],
     client: Client,
@@ -201,6 +204,7 @@ def test(name: str, client: Client, form: str) -> int:
 @webhook.command(name="set", cls=Command)
 @click.option("--url", metavar="URL", help="The new URL.")
 @_settings
+@click.option("--hold/--no-hold", default=None, help=_HOLD)
 @click.option("--no-headers", is_flag=True, help="Remove its headers.")
 @_of_webhook
 def set_webhook(
@@ -210,7 +214,7 @@ def set_webhook(
     if headers and no_headers:
         raise ConfigError("give --header or --no-headers, not both")
     if not headers and not no_headers and all(value is None for value in others.values()):
-        raise ConfigError("nothing to change: give --url, --concurrency, --rate, --request-timeout or --header")
+        raise ConfigError("nothing to change: give --url, --concurrency, --rate, --request-timeout, --header or --hold")
     if headers:
         others["headers"] = _parse_headers(headers)
     elif no_headers:

@@ -55,7 +55,9 @@ LEAVE_S_MAX = 5.0
 @retry_options
 @option("--mode", type=click.Choice([mode.value for mode in Mode]), help="Delivery mode of a new group.  [shared]")
 @click.option(
-    "--hold", is_flag=True, help="Create the group so that retention keeps the messages that it has not finished."
+    "--hold/--no-hold",
+    default=None,
+    help="Whether retention keeps a new group's unfinished jobs and dead letters.  [--hold for a backend]",
 )
 @option(
     "--grace", "grace_s", type=Seconds(), default=25.0, metavar="AGE", help="How long a stop waits for jobs.  [25s]"
@@ -81,7 +83,7 @@ def work(
     max_deliver: int | None,
     backoff: str | None,
     mode: str | None,
-    hold: bool,
+    hold: bool | None,
     start: str,
     allow: str,
     log: str | None,
@@ -121,7 +123,7 @@ def work(
         if log is not None:
             client = client.log(log)
         jobs = client.work(
-            group, filters or None, mode=mode, hold=hold or None, start=position, credit=credit or CREDIT, **retries
+            group, filters or None, mode=mode, hold=hold, start=position, credit=credit or CREDIT, **retries
         )
         return jobs._expecting_run()
 

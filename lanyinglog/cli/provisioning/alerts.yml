@@ -135,7 +135,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no room for the log {{ or $labels.log \"main\" }}"
-          description: "Free space, or shorten retention. See docs/disk.md."
+          description: "Add space, or shorten retention. lanyinglog doctor names a group that holds it back. See docs/disk.md."
+      - alert: LanyinglogRetentionHeldBack
+        expr: max by (cluster, log, group) (lanyinglog_retention_held_bytes) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The group {{ $labels.group }} holds back retention, so the log {{ or $labels.log \"main\" }} grows beyond its limits"
+          description: "Have its jobs finished, and redrive or drop its dead letters. If the log is full, add space, which loses nothing. lanyinglog group set --no-hold gives up the backlog."
       - alert: LanyinglogDiskLow
         expr: min by (cluster, instance) (lanyinglog_disk_free_bytes / lanyinglog_disk_bytes) < 0.15
         for: 10m
@@ -224,7 +230,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Retention or a full list of dead letters has removed up to {{ $value }} messages that the group {{ $labels.group }} still needed"
-          description: "The count includes other topics. Keep a worker connected, or raise the limits. lanyinglog group clear-missed ends this alert."
+          description: "The count includes other topics. Give the group --hold, or raise the limits. lanyinglog group clear-missed ends this alert."
 
   - name: lanyinglog-push
     rules:

@@ -81,7 +81,7 @@ class GroupAccess(LogAccess, Protocol):
     @property
     def routes(self) -> Routes: ...
     def log(self, name: str) -> GroupAccess: ...
-    async def set_group(self, group: str, *, ack_timeout: int) -> dict[str, Any]: ...
+    async def set_group(self, group: str, *, ack_timeout: int | None, hold: bool | None) -> dict[str, Any]: ...
     async def ask(self, /, verb: str, **arguments: Any) -> dict[str, Any]: ...
     def subscribe(self, filter: str, *, start: int) -> Subscription: ...
     def work(
@@ -95,7 +95,7 @@ class GroupAccess(LogAccess, Protocol):
         ack_timeout: int,
         max_deliver: int,
         backoff: Duration | Sequence[Duration],
-        hold: bool,
+        hold: bool | None,
     ) -> Jobs: ...
 
 
@@ -119,7 +119,7 @@ class Webhooks:
         filter: str | Sequence[str],
         *,
         start: str | int | datetime = "new",
-        hold: bool = False,
+        hold: bool | None = None,
         backoff: Duration | Sequence[Duration] = BACKOFF_S,
         concurrency: int | None = None,
         rate: float | None = None,
@@ -129,7 +129,7 @@ class Webhooks:
         """Sends the messages that match ``filter`` to ``url``. Returns the secret, which is never shown again.
 
         - ``start``: the first message to send, as in `Client.subscribe`
-        - ``hold``: whether retention keeps the messages that are not delivered yet
+        - ``hold``: whether retention keeps undelivered messages and dead letters, as it does by default
         - ``backoff``: the delays between attempts. After the last attempt, a message becomes a dead letter.
         - ``concurrency``, ``rate``, ``request_timeout``, ``headers``: see `set`
 
@@ -258,6 +258,7 @@ class Webhooks:
         rate: float | None = None,
         request_timeout: Duration | None = None,
         headers: Mapping[str, str] | None = None,
+        hold: bool | None = None,
     ) -> None:
         """Changes the settings that are not None. The secret and the undelivered messages stay.
 
@@ -265,6 +266,7 @@ class Webhooks:
         - ``rate``: the most requests a second, for all pushers together
         - ``request_timeout``: how long the receiver may take to answer
         - ``headers``: replaces the webhook's own headers, which are never shown again
+        - ``hold``: see `add`
 
         0 restores a default. Messages that wait for a retry are tried at once after a change that may cure them: of the
         URL, the timeout or the headers.
@@ -274,15 +276,18 @@ class Webhooks:
         changes = _settings(new, headers, concurrency=concurrency, rate=rate, request_timeout=request_timeout)
         if url is not None:
             changes.append(tables.put(WEBHOOKS_TABLE, name, new.encode()))
-        if not changes:
-            raise BadRequest("nothing to change: give a URL, a concurrency, a rate, a request timeout or headers")
+        if not changes and hold is None:
+            raise BadRequest("nothing to change: give a URL, a concurrency, a rate, a request timeout, headers or hold")
         if old.headers and headers is None and origin_of(new.url) != origin_of(old.url):
             raise BadRequest(f"the headers of {name} are only for its present host: give them again, or remove them")
         await self._client.table(WEBHOOKS_TABLE)._announce("webhook_set", name)
+        ack_timeout = None
         if request_timeout is not None:
+            ack_timeout = _ack_timeout_s(request_timeout)
+        if ack_timeout is not None or hold is not None:
             for log in await self._logs(name):
                 with suppress(UnknownGroup):  # a pusher will copy that of main
-                    await self._client.log(log).set_group(group_of(name), ack_timeout=_ack_timeout_s(request_timeout))
+                    await self._client.log(log).set_group(group_of(name), ack_timeout=ack_timeout, hold=hold)
         await self._client.publish_batch([*changes, _retried(new), webhook_event("changed", name)])
         if new.url != old.url or headers is not None or request_timeout is not None:
             with suppress(Unavailable):  # the change is made, and they keep their schedule

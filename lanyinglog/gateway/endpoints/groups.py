@@ -73,6 +73,12 @@ def _mode(text: str) -> str:
     return text
 
 
+def _hold(text: str) -> bool:
+    if text not in ("true", "false"):
+        raise BadRequest(f"hold must be true or false, not {text!r:.99}")
+    return text == "true"
+
+
 def _position(text: str) -> str:
     parse_start(text, "to")
     return text  # the leader resolves it
@@ -94,6 +100,12 @@ _OPTIONS = (
         "The delays before retries, such as 1s,30s,10m, of which the last repeats; or default.",
         lambda text: backoff_ms(parse_backoff(text)),
         {"type": "string", "pattern": "^(default|[0-9]{1,4}(ms|s|m|h)?(,[0-9]{1,4}(ms|s|m|h)?){0,31})$"},
+    ),
+    Parameter(
+        "hold",
+        "Whether retention keeps unfinished jobs and dead letters. A backend's new group has it by default.",
+        _hold,
+        {"type": "boolean"},
     ),
 )
 _WIRE_NAMES = {"filter": "filters", "backoff": "backoff_ms"}
@@ -118,6 +130,7 @@ async def _fetch(request: Request) -> Response | None:
     values = request.values
     name = values[_GROUP.name]
     options = _options(request)
+    request.rights.creator.check_options(options)  # the leader sees only this process's own permissions
     log = await _log_of(request, name, options.get("filters", ()))
     with ExitStack() as stack:
         (reader,) = await readers_of(request, [log], stack)
@@ -130,9 +143,10 @@ async def _fetch(request: Request) -> Response | None:
     mark = MARK_MIN + randbelow(MARK_MAX - MARK_MIN + 1)
     wait_ms = int(values["wait"] * 1_000)
     asked = Fetch(name, options | filters, start, values["max"], wait_ms, mark, log, create="filters" in options)
+    asked = replace(asked, owner=request.rights.owner or None)
     if not request.rights.everywhere:  # the group may get other filters while the request waits
         readable = [*asked.options["filters"], *filter(TEXT.fits, request.rights.readable)]
-        asked = replace(asked, readable=tuple(readable[:READABLE_MAX]), owner=request.rights.owner or None)
+        asked = replace(asked, readable=tuple(readable[:READABLE_MAX]))
     try:
         reply = await _fetch_from_leader(request, asked)
     except LanyingError as error:
@@ -390,7 +404,7 @@ async def _set(request: Request) -> Response:
 
 
 async def _seek(request: Request) -> Response:
-    """Move a consumer group. Messages before the position count as settled, and all others are delivered."""
+    """Move a consumer group. A seek forward settles the messages before the position, and a seek back none."""
     await _refuse_body(request, "seek", "to=first")
     request.rights.check(Right.ADMIN)
     if request.values["to"] is None:

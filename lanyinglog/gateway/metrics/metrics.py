@@ -166,6 +166,8 @@ def _log(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     yield counter("appended_bytes", "Total bytes of entries appended to the log.", figures.appended_bytes)
     yield gauge("first_seq", "Seq of the oldest retained message.", status.first_seq)
     yield gauge("kept_bytes", "Bytes of retained entries.", figures.kept_bytes)
+    text = "Bytes beyond the retention limits that are kept for the group that lags most. Leader only."
+    yield gauges("retention_held_bytes", text, "group", figures.held_bytes)
     yield gauge("tables", "Tables that had rows at the last checkpoint, at most 5 s ago.", len(figures.tables))
     yield gauge("table_rows", "Rows in all tables.", sum(table.rows for table in figures.tables))
     yield gauge("table_bytes", "Bytes of the rows in all tables.", sum(table.bytes for table in figures.tables))

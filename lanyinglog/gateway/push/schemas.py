@@ -188,7 +188,7 @@ SCHEMAS: Mapping[str, Any] = {
         backoff=array_of(SECONDS),
         **_WEBHOOK_SETTINGS,
     ),
-    "WebhookUrl": body_of({}, url=_URL, **_WEBHOOK_SETTINGS),
+    "WebhookUrl": body_of({}, url=_URL, hold=FLAG, **_WEBHOOK_SETTINGS),
     "WebhookRetried": object_of({"name": TEXT, "retried": COUNT}),
     "WebhookAttempts": object_of({"attempts": array_of(_ATTEMPT)}),
     "WebhookName": object_of({"name": TEXT}),

@@ -56,8 +56,8 @@ async def _info(request: Request) -> Response:
 
 
 async def _change(request: Request) -> Response:
-    """Change a webhook's URL, limits or headers. Absent fields stay. It needs a key with --admin."""
-    fields = await read_object(request, ("url", *_SETTINGS))
+    """Change a webhook's URL, limits, headers or hold. Absent fields stay. It needs a key with --admin."""
+    fields = await read_object(request, ("url", "hold", *_SETTINGS))
     await (await _webhooks(request)).set(request.values[_NAME.name], **fields)
     return _done(request)
 

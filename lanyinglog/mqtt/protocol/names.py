@@ -8,7 +8,6 @@ may publish as it has got it.
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
@@ -16,6 +15,7 @@ from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
+from lanyinglog.format.mqtt_sessions import SHARED_DIGEST_CHARS, shared_digest
 from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.format.topics import RESERVED, TOPIC_BYTES_MAX, escapes_note
 from lanyinglog.mqtt.protocol.fields import DISALLOWED, escape_disallowed
@@ -29,7 +29,6 @@ SILENT = "$SYS"
 NOT_PUBLISHED = frozenset((*RESERVED, SILENT, SHARE_PREFIX.rstrip("/")))
 """The first levels to which MQTT clients can't publish: the log's own, and those that no filter could receive."""
 _EMPTY = "~00"
-_HASH_CHARS = 16
 _NOT_IN_TOKEN = re.compile(r"[\s\x01-\x1f\x7f-\x9f.*>]")
 _NOT_IN_LEVEL = re.compile(r"[/+#]")
 _ESCAPE = re.compile(r"~[0-7][0-9A-F]|~[CD][0-9A-F]~[89AB][0-9A-F]|~E[0-9A-F](?:~[89AB][0-9A-F]){2}")
@@ -170,15 +169,10 @@ def group_name(share: str, patterns: tuple[str, ...], *, is_queue: bool = False)
     That of ``$queue/a`` differs from that of ``$share/queue/a``. Raises `PacketError`.
     """
     try:
-        return check_group(f"{share}.{_digest(patterns, is_queue)}")
+        return check_group(f"{share}.{shared_digest(patterns, is_queue)}")
     except BadRequest:
-        rule = f"has at most {GROUP_BYTES_MAX - _HASH_CHARS - 1} bytes, and does not begin with $"
+        rule = f"has at most {GROUP_BYTES_MAX - SHARED_DIGEST_CHARS - 1} bytes, and does not begin with $"
         raise PacketError(ReasonCode.TOPIC_FILTER_INVALID, f"the name of a shared subscription {rule}") from None
-
-
-def is_shared_group(name: str, filters: Sequence[str]) -> bool:
-    """Whether `group_name` has made ``name``. A group has sorted its ``filters``, which puts ``a`` before ``a.>``."""
-    return any(name.endswith("." + _digest(sorted(filters, reverse=True), is_queue)) for is_queue in (False, True))
 
 
 def shared_logs(patterns: Sequence[str], routes: Routes) -> tuple[str, ...]:
@@ -186,11 +180,6 @@ def shared_logs(patterns: Sequence[str], routes: Routes) -> tuple[str, ...]:
     if patterns[0][0] == "$":
         return (MAIN,)
     return routes.logs_of(patterns)
-
-
-def _digest(patterns: Sequence[str], is_queue: bool) -> str:
-    words = ("", *patterns) if is_queue else patterns
-    return hashlib.sha256(" ".join(words).encode()).hexdigest()[:_HASH_CHARS]
 
 
 def is_hidden(topic: str, pattern: str) -> bool:

@@ -51,7 +51,7 @@ def test_a_redelivery_costs_the_same_beside_ten_times_the_failures(mode):
 
 QUESTIONS = {
     "a tick without workers": lambda leader: (leader.dispatcher.tick(0, 0), leader.dispatcher.is_needed),
-    "the oldest open message": lambda leader: leader.group.oldest,
+    "the oldest open message": lambda leader: leader.group.oldest_job(0),
     "how many are fetched": lambda leader: leader.group.fetched(0),
     "a repeated fetch": lambda leader: leader.dispatcher.fetches.fetched(MARK_MIN),
     "acknowledging a long range": lambda leader: leader.group.settle(100_000, 200_000),

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from dataclasses import replace
 
 import pytest
 from support.encoded_runs import OutgoingMessage, encode_run
@@ -34,7 +33,6 @@ from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery import backlog, keyed_queue, pending_acks, ready_queue
-from lanyinglog.groups.delivery.pending_acks import FLUSH_SKIPPED_S
 from lanyinglog.groups.delivery.ready_queue import LoadedRun
 from lanyinglog.machine.failures import Failure
 from lanyinglog.wire.groups import AckKind, AckRange
@@ -198,18 +196,6 @@ def test_a_worker_learns_after_its_ack_timeout_that_its_message_is_lost() -> Non
     ]
     sim.commit()
     assert sim.dead == {1}
-
-
-def test_retention_does_not_wait_for_a_group_that_wants_nothing() -> None:
-    """It kept up to 65,536 messages of other topics for longer than it should."""
-    sim = GroupSimulation(Mode.SHARED, 1)
-    sim.group.settings = replace(sim.group.settings, hold=True)
-    sim.follow_the_leader()
-    for _ in range(2):
-        sim.publish("others", [None] * 9)
-        sim.wait(FLUSH_SKIPPED_S)
-        sim.commit()
-        assert sim.group.oldest == sim.last_seq + 1
 
 
 def test_a_message_that_is_tried_for_ever_never_ends_the_leader() -> None:

@@ -30,9 +30,10 @@ class Log:
     """A log with `MESSAGES` messages and the group ``g``, which begins with the first."""
 
     machine: StateMachine = field(default_factory=StateMachine)
+    level: int = FeatureLevel.KNOWN
 
     def __post_init__(self) -> None:
-        self.give(KIND_LEVEL, encode_level(FeatureLevel.KNOWN, "1.0"))
+        self.give(KIND_LEVEL, encode_level(self.level, "1.0"))
         self.give(KIND_BATCH, _batch("orders", MESSAGES))
         self.give(KIND_GROUP, encode_change("create", "g", {"filters": ["orders"]}, 1))
 

@@ -1,0 +1,53 @@
+"""Says why retention is held back, and what to do about it."""
+
+from __future__ import annotations
+
+from lanyinglog.diagnostics.reports import GroupRow, LogReport
+from lanyinglog.format.groups import advice_for_full_log, give_up_command
+from lanyinglog.format.mqtt_sessions import OUTBOX
+from lanyinglog.format.routes import MAIN
+from lanyinglog.push.names import WEBHOOK_GROUP_PREFIX, is_pushers_group
+from lanyinglog.text.escaping import command
+
+
+def why_held(info: LogReport) -> str:
+    """Why the log of ``info`` keeps messages beyond its limits, as a clause."""
+    name = info["held_by"]
+    if name == OUTBOX:
+        return "MQTT messages wait for another log"
+    if info.get("held_for") == "dead_letters":
+        return f"the group {name} has pending dead letters"
+    return f"the group {name} has unfinished jobs"
+
+
+def advice_for_hold(info: LogReport, row: GroupRow | None = None) -> str:
+    """How to end the hold on the log of ``info``, first without a loss. ``row`` is that of the group, if known."""
+    name, log = str(info["held_by"]), info.get("log", MAIN)
+    if name == OUTBOX:
+        return "see which log is down or full: lanyinglog log list"
+    if info.get("full"):
+        return advice_for_full_log(name, log)
+    options = () if log == MAIN else ("--log", log)
+    if info.get("held_for") == "dead_letters":
+        return f"inspect them with {command('dlq list', name, options=options)}; then redrive or drop them"
+    if row is not None and is_pushers_group(name, row["filters"]):
+        return _advice_for_pushers_group(name, row)
+    cure = "start or add workers"
+    if row is not None and row["paused"]:
+        cure = f"resume it with {command('group resume', name, options=options)}"
+    return f"{cure}; to give up its backlog, run {give_up_command(name, log)}"
+
+
+def _advice_for_pushers_group(name: str, row: GroupRow) -> str:
+    webhook = None
+    if name.startswith(WEBHOOK_GROUP_PREFIX):
+        webhook = name.removeprefix(WEBHOOK_GROUP_PREFIX)
+    if row["paused"]:
+        if webhook:
+            return f"resume it: {command('webhook resume', webhook)}"
+        return f"resume it: {command('group resume', name)}"
+    if not row["members"]:
+        return "start a pusher: lanyinglog pusher"
+    if webhook:
+        return f"see why its messages wait: {command('webhook info', webhook)}"
+    return "read the pusher's log, or add a pusher: lanyinglog pusher"
