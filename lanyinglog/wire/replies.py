@@ -200,12 +200,15 @@ def decode_acked(frame: bytes | bytearray | memoryview) -> tuple[int, Acked] | N
 class Subscribed(WireMessage):
     """The subscription starts at message ``next_seq``. ``last_seq`` is the newest committed one at that time.
 
-    If retention has removed the requested seq, ``next_seq`` is above it.
+    If retention has removed messages from the requested seq or time on, ``trimmed`` is true, and ``next_seq`` is the
+    oldest that remains.
     """
 
-    KIND, NAME, FIELDS = 67, "subscribed", {"next_seq": Value(int, 1), "last_seq": COUNT}
+    KIND, NAME = 67, "subscribed"
+    FIELDS: ClassVar = {"next_seq": Value(int, 1), "last_seq": COUNT, "trimmed": Value(bool, or_null=True)}
     next_seq: int
     last_seq: int
+    trimmed: bool | None = None
 
 
 _ITEM = struct.Struct("<QQI")

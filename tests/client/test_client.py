@@ -737,6 +737,24 @@ def test_messages_that_retention_took_before_they_were_read_are_missed_loudly(th
     go(backend, main)
 
 
+def test_a_read_from_a_time_is_trimmed_once_retention_has_passed_it(cluster: Loopback, backend: str) -> None:
+    async def seqs_since(client, timestamp: int) -> list[int]:
+        async with client.subscribe("t", start_timestamp=timestamp, until="last") as messages:
+            return [message.seq async for message in messages]
+
+    async def main() -> None:
+        async with connect(cluster) as client:
+            times = [(await client.publish("t", b"x")).timestamp for _ in range(3)]
+            assert await seqs_since(client, 0) == [1, 2, 3]
+            cluster.nodes[0].trim(3)
+            assert await seqs_since(client, times[1] + 1) == [3]
+            with pytest.raises(Trimmed, match="since the start time") as caught:
+                await seqs_since(client, times[1])
+            assert caught.value.hint == "3"
+
+    go(backend, main)
+
+
 @pytest.mark.parametrize(("start", "seen"), [("first", [4, 5]), (1, None)], ids=["the first there is", "a seq"])
 def test_a_subscriber_from_the_first_on_begins_with_it_although_it_moves(
     cluster: Loopback, backend: str, start: str | int, seen: list[int] | None

@@ -135,13 +135,14 @@ async def test_a_stream_shows_what_comes_later_and_its_filter_alone() -> None:
     assert [json.loads(one["data"])["topic"] for one in seen] == ["b"]
 
 
-async def test_a_stream_reports_which_messages_retention_removed() -> None:
+@pytest.mark.parametrize("start", ["1", "0ns"], ids=["seq", "time"])
+async def test_a_stream_reports_which_messages_retention_removed(start) -> None:
     service = MemoryLogService()
     async with served(service) as address:
         for _ in range(3):
             await asked(address, request("POST /v1/topics/a", b"x"))
         service.trim(3)
-        lost, kept = await _events(address, "?from=1", 2)
+        lost, kept = await _events(address, f"?from={start}", 2)
     assert (lost["event"], json.loads(lost["data"])) == ("lost", {"first_seq": 1, "last_seq": 2})
     assert json.loads(kept["data"])["seq"] == 3
 

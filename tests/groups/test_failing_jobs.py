@@ -393,6 +393,18 @@ async def test_a_job_that_fails_beside_a_success_comes_in_a_full_batch_at_its_la
         assert len(await jobs.next_batch(100)) == 19
 
 
+async def test_a_job_that_has_raised_beside_a_success_comes_alone_at_its_last_attempt(autojump_clock):
+    async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=2, backoff=0.5) as jobs:
+        await node.publish([None] * 10)
+        await trio.sleep(1)
+        duplicate, *others = await jobs.next_batch(100)
+        duplicate.ack()
+        async with jobs.transaction(*others):
+            raise ValueError("one bad row")
+        await trio.sleep(1)
+        assert len(await jobs.next_batch(100)) == 1
+
+
 async def test_a_worker_remembers_only_its_latest_failures(monkeypatch, autojump_clock):
     monkeypatch.setattr(batch_sizes, "REMEMBERED_JOBS_MAX", 7)
     async with virtual_node() as node, node.client.work(GROUP, TOPIC, max_deliver=2) as jobs:

@@ -79,7 +79,11 @@ async def test_a_file_stays_near_its_limit_and_readers_learn_of_trims(tmp_path: 
             await read(service, 0)
         assert caught.value.hint == str(info["first_seq"])
         assert await read(service, info["first_seq"] - 1) == [info["first_seq"]]
-        assert await service.reader.seq_at_time(1) >= service.reader.first_seq
+        [oldest] = (
+            await service.reader.read(after=info["first_seq"] - 1, filters=[">"], messages_max=1, bytes_max=1)
+        ).items
+        assert await service.reader.seq_at_time(1) < info["first_seq"]
+        assert await service.reader.seq_at_time(oldest.timestamp) == info["first_seq"]
         (topic,) = (await service.reader.topics())["rows"]
         assert topic["messages"] < 60
 
@@ -97,7 +101,7 @@ async def test_a_file_stays_near_its_limit_and_readers_learn_of_trims(tmp_path: 
     await with_log(directory, again)
 
 
-async def test_a_time_before_the_log_leads_to_its_start_while_trimmed_entries_are_still_stored(
+async def test_a_time_that_retention_has_passed_lies_before_the_log_while_trimmed_entries_are_still_stored(
     tmp_path: Path,
 ) -> None:
     async def use(service: LogService) -> None:
@@ -109,7 +113,7 @@ async def test_a_time_before_the_log_leads_to_its_start_while_trimmed_entries_ar
             while service.reader.first_seq == 1:
                 await publish(service, 1)
         assert (await service.admin.log_info())["first_index"] == 1, "nothing is removed"
-        assert await service.reader.seq_at_time(1) == service.reader.first_seq
+        assert await service.reader.seq_at_time(1) == 1
 
     await with_log(tmp_path / "main", use)
 

@@ -70,6 +70,18 @@ if (mode === "shared") {
   const [, second, third] = await sizesOfAttempts("early", fail, { splitAfter: 2 })
   assert.deepEqual([second, third], [16, 4])
   await assert.rejects(jobs.nextBatch(16, { splitAfter: 0 }), /splitAfter must be/)
+
+  // A job that has thrown comes alone at its last attempt, although another of its batch has succeeded.
+  const topic = `${group}-thrown`
+  await client.publishMany(topic, ["duplicate", "bad", "good"])
+  const worker = client.work(topic, topic, { maxDeliver: 2, backoff: 3600 })
+  const [duplicate, ...others] = await worker.nextBatch(16)
+  duplicate.ack()
+  await worker.transaction(others, () => assert.fail("one bad row"))
+  await worker.flush()
+  await client.ask("group_retry", { group: topic })
+  assert.deepEqual([others.length, (await worker.nextBatch(16)).length], [2, 1])
+  await worker.leave()
 }
 
 // An operator's changes reach the jobs that a worker has prefetched.

@@ -63,7 +63,7 @@ function cursor({ filters, start, until, ends }) {
   it.endsWithLog = ends
   const seen = (m) => [m.seq, String(m.timestamp), m.topic, m.key && text(m.key), m.headers, text(m.payload)]
   return {
-    subscribed: (nextSeq) => coded(() => it.subscribed(nextSeq)),
+    subscribed: (nextSeq, isTrimmed) => coded(() => it.subscribed(nextSeq, isTrimmed)),
     pushed: (frame) => coded(() => it.pushed(readPush(frameOf(frame)))),
     take: () => coded(() => it.take().map(seen)),
     joins: (lineage) => coded(() => it.joins(lineage)),

@@ -231,7 +231,8 @@ def cursor_life(random: Random) -> Life:
         life.note("joins", lineage, outcome=coded(partial(cursor.joins, lineage)))
         seq = cursor.start.value if cursor.start.origin is Origin.SEQ else 1
         seq += random.choice((0, 0, 0, 0, 0, 0, 1, -1 if seq > 1 else 0))
-        life.note("subscribed", seq, 99, outcome=coded(partial(cursor.subscribed, Subscribed(seq, 99))))
+        trimmed = random.random() < 0.1
+        life.note("subscribed", seq, trimmed, outcome=coded(partial(cursor.subscribed, Subscribed(seq, 99, trimmed))))
         look()
         if cursor.through != seq - 1:
             continue

@@ -72,9 +72,11 @@ class Selection:
 
         In ``main`` the older messages have other topics, and retention may have removed them.
         """
+        if log == MAIN:
+            return self._cursor(log, Start(Origin.FIRST), ())
         if self._start.origin in (Origin.TIME, Origin.FIRST):
             return self._cursor(log, self._start, ())
-        return self._cursor(log, Start(Origin.FIRST) if log == MAIN else _ONE, ())
+        return self._cursor(log, _ONE, ())
 
     def _cursor(self, log: str, start: Start, lineage: Lineage) -> Cursor:
         if log == MAIN and self._has_positions and log not in self._positions:

@@ -268,7 +268,8 @@ class Subscription(AsyncWithOnly):
         """Returns the next list of messages, or an empty list after ``until``. Its errors include:
 
         - `Unavailable`: no node could serve for ``timeout``. You may call again.
-        - `Trimmed`: retention has removed the next message. A new subscription can start at the seq in ``hint``.
+        - `Trimmed`: retention has removed the next message, or any since the ``start`` time. A new subscription can
+          start at the seq in ``hint``.
         - `Rewound`: the log was restored and differs from what was read. Call again to continue after the last message
           that is unchanged.
         - `UnknownLog`: one of its logs was removed. Call again to continue with the logs that have its topics now.

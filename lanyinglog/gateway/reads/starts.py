@@ -237,7 +237,7 @@ async def resolve_start(reader: ReadableLog, start: str | int | Start, filters: 
     if isinstance(start, str):
         return start
     if isinstance(start, Start):
-        return max(await reader.seq_at_time(start.value), reader.first_seq)
+        return await reader.seq_at_time(start.value)
     return await reader.seq_of_last(filters, -start) or reader.first_seq
 
 

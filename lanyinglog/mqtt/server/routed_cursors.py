@@ -72,7 +72,8 @@ class _LogReader:
         delivery.enter(lineage)
         if delivery.connected_ns is not None:
             last_seq = reader.last_seq
-            delivery.set_connected(min(last_seq, await reader.seq_at_time(delivery.connected_ns) - 1))
+            connected_seq = max(await reader.seq_at_time(delivery.connected_ns), reader.first_seq)
+            delivery.set_connected(min(last_seq, connected_seq - 1))
         self.cursor = SessionCursor(context, delivery, partial(self._guarded, delivery.offer), self.wake, self._rooms)
         self.cursor.eras = lineage
         while True:

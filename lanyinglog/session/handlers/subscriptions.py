@@ -84,7 +84,8 @@ def _open(session: ClientSession, request: int, subscribe: Subscribe) -> None:
     subscription.guard = authorize.guard_of(session.rights, reader, subscribe, subscription.keys)
     session.client.subscriptions[request] = subscription
     session.context.registry.note_subscriptions(session.client)
-    session.reply(Subscribed(next_seq, last_seq), request)
+    is_trimmed = subscribe.start.origin is Origin.SEQ and subscribe.start.value < next_seq
+    session.reply(Subscribed(next_seq, last_seq, is_trimmed or None), request)
     subscription.start(may_read=len(session.client.subscriptions) <= READS_AT_ONCE)
 
 

@@ -48,7 +48,8 @@ export class BatchSizes {
     failures.delete(job.seq)
     if (hasDelay) failures.set(job.seq, DELAYED)
     else if (job._batch) {
-      failures.set(job.seq, job._batch)
+      const hasOneAttemptLeft = job._failures + 2 === job._maxDeliver
+      if (!(job._hasRaised && hasOneAttemptLeft)) failures.set(job.seq, job._batch)
       this._failedBatches.add(job._batch)
     }
     if (failures.size > REMEMBERED_JOBS_MAX) failures.delete(failures.keys().next().value!)

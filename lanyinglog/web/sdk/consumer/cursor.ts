@@ -118,7 +118,7 @@ export class Cursor {
 
   /** Handles `trimmed` at the start: restarts from the oldest message, if that is allowed, and returns true. */
   restartAtOldest(): boolean {
-    if (this._begun || "seq" in this._first || "new" in this._first) return false
+    if (this._begun || !("first" in this._first || "last" in this._first)) return false
     this.through = null
     return true
   }
@@ -152,7 +152,7 @@ export class Cursor {
     return true
   }
 
-  subscribed(nextSeq: number): void {
+  subscribed(nextSeq: number, isTrimmed = false): void {
     this._pushes = []
     const start = this.start
     if ("seq" in start) {
@@ -161,6 +161,9 @@ export class Cursor {
         const gone = `messages ${start.seq} to ${nextSeq - 1} are no longer retained`
         throw new LanyingError("trimmed", gone, "definite", String(nextSeq))
       }
+    } else if (isTrimmed && "time" in start) {
+      const gone = `some messages since the start time are no longer retained: the log begins at ${nextSeq}`
+      throw new LanyingError("trimmed", gone, "definite", String(nextSeq))
     }
     this.through = this._pushedThrough = nextSeq - 1
     this._purged = 0

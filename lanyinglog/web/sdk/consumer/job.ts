@@ -41,6 +41,8 @@ export class Job extends Message {
   _batch: BatchOutcome | null = null
   /** @internal */
   _trace = ""
+  /** @internal Whether its handler or transaction has thrown. */
+  _hasRaised = false
   /** @internal What the leader is told, until an exception for it has been logged. */
   _outcome: AckKind | null = null
   /** The same as `seq`, except that for a dead letter it is the seq of the message that failed. */
@@ -106,6 +108,7 @@ export class Job extends Message {
       this.ack()
     } catch (error) {
       this._trace = traceOf(error)
+      this._hasRaised = true
       this.fail(error as string)
       console.warn("lanyinglog: message %d of %s failed:", this.seq, this.topic, error)
       this._logError(error)

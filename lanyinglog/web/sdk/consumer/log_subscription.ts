@@ -314,7 +314,7 @@ export class LogSubscription {
 
   private _onFrame(frame: Frame): void {
     if (frame.kind === Kind.subscribed) {
-      this._cursor.subscribed(frame.header.next_seq as number)
+      this._cursor.subscribed(frame.header.next_seq as number, !!frame.header.trimmed)
       this._isServed = this.hasBegun = true
       return
     }

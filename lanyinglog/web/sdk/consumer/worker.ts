@@ -45,6 +45,8 @@ export interface GroupOptions {
   maxDeliver?: number
   /** The seconds before the first retry, the second and so on. The last value repeats; `[]` is the default backoff. */
   backoff?: number | number[]
+  /** Whether retention keeps the group's unfinished jobs and dead letters. A backend's new group has it. */
+  hold?: boolean
 }
 
 /** @internal */
@@ -52,6 +54,7 @@ export const groupOptions = (filter: string | string[] | undefined, given: Group
   filters: filter && [filter].flat().map(checkFilter),
   ack_timeout_s: given.ackTimeout,
   max_deliver: given.maxDeliver,
+  hold: given.hold,
   backoff_ms:
     given.backoff === undefined ? undefined : [given.backoff].flat().map((seconds) => Math.round(1000 * seconds)),
 })
@@ -63,8 +66,6 @@ export interface WorkOptions extends GroupOptions {
   start?: StartOption
   /** The most messages that this worker holds at a time, including prefetched ones. */
   credit?: number
-  /** Whether retention keeps messages that the group has not processed. */
-  hold?: boolean
   /** Seconds without a leader after which the worker fails. In a browser the default is no limit. */
   timeout?: number
 }
@@ -124,12 +125,12 @@ export class Jobs implements AsyncIterableIterator<Job> {
     private readonly _logs: Logs,
     private readonly _group: string,
     filter: string | string[] | undefined,
-    { mode, start = "first", credit = 1024, hold, timeout, ...others }: WorkOptions,
+    { mode, start = "first", credit = 1024, timeout, ...others }: WorkOptions,
     usualTimeout: number,
     only?: string,
   ) {
     if (!(credit >= 1 && credit <= HELD_MAX)) throw badRequest(`credit must be 1 to ${HELD_MAX}, not ${credit}`)
-    const options = { mode, hold, ...groupOptions(filter, others) }
+    const options = { mode, ...groupOptions(filter, others) }
     const credits = { credit_messages: credit, heartbeat_ms: 1000 * HEARTBEAT_S, wants: true }
     this._demand = new Demand(credit)
     this._header = { group: _group, options, start: parseStart(start)[0], ...credits, ...hostAndProcess() }

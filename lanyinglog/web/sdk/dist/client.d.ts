@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e6ea15e7e9fd668f */
+/* lanyinglog, Apache-2.0, sources 0d53f257f1e8843c */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

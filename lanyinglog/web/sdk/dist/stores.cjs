@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e6ea15e7e9fd668f */
+/* lanyinglog, Apache-2.0, sources 0d53f257f1e8843c */
 
 "use strict";
 var __defProp = Object.defineProperty;

@@ -67,7 +67,7 @@ export declare class Cursor {
     markBegun(): void;
     /** Checks the next node's eras. Returns false if it lags too far to tell. Throws `rewound` once after a restore. */
     joins(lineage: Lineage): boolean;
-    subscribed(nextSeq: number): void;
+    subscribed(nextSeq: number, isTrimmed?: boolean): void;
     pushed(push: Push): void;
     /**
      * Throws unless each seq of `push` is there, or is announced as purged. It applies if the filter matches everything.

@@ -16,6 +16,8 @@ export interface GroupOptions {
     maxDeliver?: number;
     /** The seconds before the first retry, the second and so on. The last value repeats; `[]` is the default backoff. */
     backoff?: number | number[];
+    /** Whether retention keeps the group's unfinished jobs and dead letters. A backend's new group has it. */
+    hold?: boolean;
 }
 export interface WorkOptions extends GroupOptions {
     /** `shared`, `key_shared` to preserve order per key, or `exclusive` to preserve total order. */
@@ -24,8 +26,6 @@ export interface WorkOptions extends GroupOptions {
     start?: StartOption;
     /** The most messages that this worker holds at a time, including prefetched ones. */
     credit?: number;
-    /** Whether retention keeps messages that the group has not processed. */
-    hold?: boolean;
     /** Seconds without a leader after which the worker fails. In a browser the default is no limit. */
     timeout?: number;
 }
