@@ -50,8 +50,8 @@ BUG_ERRORS = (AssertionError, KeyError, ValueError, TypeError, IndexError, Attri
 """The exceptions that indicate a bug in the product."""
 
 
-NEWEST_LEVEL = FeatureLevel.KNOWN + 1
-"""The level of an upgraded node. It is invented, because the product knows none above that of the previous release."""
+NEWEST_LEVEL = FeatureLevel.KNOWN
+"""The level of an upgraded node."""
 
 
 class ProcessDied(Exception):
