@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 0d53f257f1e8843c */
+/* lanyinglog, Apache-2.0, sources 9909dbafb7e6b575 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

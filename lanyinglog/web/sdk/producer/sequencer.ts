@@ -78,7 +78,7 @@ function mayBeReduced({ tainted, _reduction: reduction }: InflightBatch<unknown>
   const partsTried = reduction._rejected.length + 1 // each has cost a round trip
   return !reduction._tainted && partsTried < WINDOW && reduction._parts.length > 1
 }
-const PARTIAL_ERRORS = ["bad_batch", "bad_topic", "too_many_topics", "forbidden"]
+const PARTIAL_ERRORS = ["bad_batch", "bad_topic", "forbidden"]
 const FORGOTTEN = ["batch_out_of_order", "producer_unknown"]
 
 export class Sequencer<B> {
