@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import cache
+from itertools import chain, islice
 from typing import Any
 
 import structlog
@@ -22,6 +23,8 @@ SILENCE_S_MAX = 60
 UPLOAD_BYTES_MIN = 512 << 10
 """The slowest upload that can finish moves this much in `SILENCE_S_MAX`. On Linux, the library's sockets notice within
 30 s that a server takes no more bytes."""
+PAGE_OBJECTS = 1_000
+"""The most objects that S3 lists in one answer."""
 _KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _CREDENTIALS = (
     _KEYS,
@@ -125,6 +128,7 @@ class BucketStore:
 
         self._client = client
         self._needs_checksum = False
+        self._lists_in_order = False
         self._upload_s_per_byte = 0.0  # of the last large upload
         self._of_thread = threading.local()  # its last download, if that was cut off
         with self._explained():
@@ -213,8 +217,27 @@ class BucketStore:
         return bytes(download.content)
 
     def objects(self, folder: str, after: str = "") -> Iterator[ObjectInfo]:
+        """Yields the objects in the order of their names. Until the service has listed a full page in that order, each
+        folder is listed whole, and sorted here.
+
+        Amazon's directory buckets, and Storj with encrypted names, have an order of their own. They can't begin a
+        listing after a name either.
+        """
+        if self._lists_in_order:
+            yield from self._listed(folder, after)
+            return
+        listing = self._listed(folder, "")
+        page = list(islice(listing, PAGE_OBJECTS))
+        if len(page) < PAGE_OBJECTS or page != sorted(page):
+            yield from sorted(stored for stored in chain(page, listing) if stored.name > after)
+            return
+        self._lists_in_order = True
+        yield from (stored for stored in page if stored.name > after)
+        yield from self._listed(folder, max(after, page[-1].name))
+
+    def _listed(self, folder: str, after: str) -> Iterator[ObjectInfo]:
         with self._explained():
-            for page in self._bucket.list(folder or None, offset=after or None, chunk_size=1_000):
+            for page in self._bucket.list(folder or None, offset=after or None, chunk_size=PAGE_OBJECTS):
                 for entry in page:
                     yield ObjectInfo(entry["path"], entry["size"], entry["last_modified"].timestamp())
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import random
 import time
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,7 @@ from support.ports import dead_address
 from support.prerequisites import require
 
 from lanyinglog.archive.object_store import ArchiveRefused, ArchiveUnavailable, DirectoryStore
-from lanyinglog.archive.s3 import BucketStore, check_credentials
+from lanyinglog.archive.s3 import PAGE_OBJECTS, BucketStore, check_credentials
 from lanyinglog.errors import ConfigError
 from lanyinglog.store.directory import make_directory
 
@@ -52,6 +54,45 @@ def test_objects_are_put_listed_and_deleted(kind, tmp_path, request):
     assert abs(next(store.objects("a/")).modified_s - time.time()) < 1_000
     store.delete(["a/absent", "a/1", "a/b/2"])
     assert [one.name for one in store.objects("")] == ["ab/3"]
+
+
+class ListingService:
+    """Lists ``names`` in the given order, which also decides what comes after an offset, as at Storj."""
+
+    def __init__(self, names: list[str]) -> None:
+        self.names, self.listed = names, 0
+
+    def list(self, prefix, *, offset, chunk_size):
+        names = self.names[self.names.index(offset) + 1 :] if offset else self.names
+        for at in range(0, len(names), chunk_size):
+            page = names[at : at + chunk_size]
+            self.listed += len(page)
+            yield [{"path": name, "size": 1, "last_modified": datetime.now(UTC)} for name in page]
+
+
+def bucket_of(service: ListingService, endpoint: str) -> BucketStore:
+    store = BucketStore(f"s3://{BUCKET}", endpoint)
+    store._bucket = service
+    return store
+
+
+@pytest.mark.parametrize("count", [10, PAGE_OBJECTS, 2 * PAGE_OBJECTS + 1])
+@pytest.mark.parametrize("is_sorted", [True, False])
+@pytest.mark.parametrize("skipped", [0, 3, -2])
+def test_a_bucket_lists_by_name_whatever_the_order_of_its_service(dead_endpoint, count, is_sorted, skipped):
+    names = [f"a/{number:05}" for number in range(count)]
+    store = bucket_of(ListingService(names if is_sorted else random.Random(1).sample(names, count)), dead_endpoint)
+    after = names[skipped - 1] if skipped else ""
+    for _ in range(2):  # the first listing may show the order
+        assert [stored.name for stored in store.objects("a/", after)] == names[skipped:]
+
+
+def test_a_service_that_sorts_lists_only_one_page_more_than_is_needed(dead_endpoint):
+    service = ListingService([f"a/{number:05}" for number in range(5 * PAGE_OBJECTS)])
+    store = bucket_of(service, dead_endpoint)
+    for _ in range(3):
+        assert len(list(store.objects("a/", service.names[-2]))) == 1
+    assert service.listed == PAGE_OBJECTS + 3
 
 
 @pytest.mark.parametrize(("name", "cause"), list(zip(KEYS, ("InvalidAccessKeyId", "SignatureDoesNot"), strict=True)))
