@@ -112,6 +112,18 @@ class Manifest:
 def peek(directory: Path) -> tuple[Identity, LogState]:
     """The identity and state of the log in ``directory``, also while its node runs; `StoreError` if it can't be
     read."""
+    identity, state, _ = _look(directory, with_term=False)
+    return identity, state
+
+
+def log_end(directory: Path) -> tuple[int, int]:
+    """The term and index of the last entry in ``directory``, read as by `peek`. Raft's votes compare logs by them."""
+    _, state, term = _look(directory, with_term=True)
+    return term, state.last
+
+
+def _look(directory: Path, *, with_term: bool) -> tuple[Identity, LogState, int]:
+    """Reads a log's identity and state, and ``with_term`` the term of its last entry, which is otherwise 0."""
     data = directory / layout.DATA_FILE
     if not data.is_file():
         raise StoreError(f"{directory} holds no log")
@@ -119,7 +131,7 @@ def peek(directory: Path) -> tuple[Identity, LogState]:
     unprotected = external_readers.why_unprotected(str(directory))
     if unprotected is None:
         try:
-            return _peek(directory, lock=True)
+            return _peek(directory, lock=True, with_term=with_term)
         except lmdb.Error as error:
             if not external_readers.is_pid_taken(error):
                 raise StoreError(f"cannot read {directory}: {error}") from error
@@ -129,7 +141,7 @@ def peek(directory: Path) -> tuple[Identity, LogState]:
     while time.monotonic() < deadline:
         before = meta_fingerprint(str(data))
         try:
-            return _peek(directory, lock=False)
+            return _peek(directory, lock=False, with_term=with_term)
         except (lmdb.Error, StoreError) as error:
             if meta_fingerprint(str(data)) == before:
                 if isinstance(error, StoreError):
@@ -138,13 +150,22 @@ def peek(directory: Path) -> tuple[Identity, LogState]:
     raise _changed(unprotected)
 
 
-def _peek(directory: Path, *, lock: bool) -> tuple[Identity, LogState]:
+def _peek(directory: Path, *, lock: bool, with_term: bool) -> tuple[Identity, LogState, int]:
     newest = wal.load(str(directory))
+    term = 0
     with external_readers.reading(str(directory), lock=lock) as (env, txn):
         identity, state, has_wal = _meta(str(directory), env, txn, txn.id())
-    if has_wal and newest is None and wal.load(str(directory)) is not None:
-        return _peek(directory, lock=lock)  # its node has just made it
-    return identity, wal.read(str(directory), newest, state).state if has_wal else state
+        if with_term and state.last and not state.installing:
+            entries = env.open_db(layout.ENTRIES, txn=txn, create=False)
+            term = layout.decode_term(state.last, txn.get(layout.index_key(state.last), b"", db=entries))
+    if not has_wal:
+        return identity, state, term
+    if newest is None and wal.load(str(directory)) is not None:
+        return _peek(directory, lock=lock, with_term=with_term)  # its node has just made it
+    recovered = wal.read(str(directory), newest, state)
+    if with_term and recovered.entries:
+        term = recovered.entries[recovered.state.last].term
+    return identity, recovered.state, term
 
 
 def _changed(unprotected: str) -> SourceChanged:

@@ -357,6 +357,7 @@ def test_a_follower_that_is_still_catching_up_is_not_copied(tmp_path: Path, monk
     told = [("n1", "leader", 90), ("n2", "follower", 5), ("n3", "follower", 90)]
     rows = [{"node": node, "role": role, "commit": commit} for node, role, commit in told]
     monkeypatch.setattr(survey, "ask_local", lambda *_, **__: ([], rows))
+    monkeypatch.setattr(backup_sources, "has_quorum", lambda rows: True)
     monkeypatch.setattr(backup_sources, "_copy_running", lambda log_directory, *_: log_directory)
     job: Any = SimpleNamespace(log="main")
     source: Any = backup_sources.FromDirectory(tmp_path / "c", open_cluster(tmp_path / "c")).take(job)

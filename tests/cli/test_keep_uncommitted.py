@@ -1,33 +1,54 @@
-"""``backup --keep-uncommitted``, on a follower that has stored a batch and never heard of its commit."""
+"""Backups without a leader, of nodes that have stored a batch and never heard of its commit."""
 
 from contextlib import closing
+from pathlib import Path
 
+import pytest
 from session.harness import batch
 from support.cli_process import run
+from support.ports import free_port
 
-from lanyinglog.diagnostics.checks import check_quorum
-from lanyinglog.diagnostics.reports import node_row
+from lanyinglog.cli.local.directory import create_cluster
 from lanyinglog.machine.commands import KIND_BATCH, encode_entry
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.types import Entry, HardState, Writes, entry_crc
 
 
-def test_the_survivors_last_batch_is_restored_only_with_the_flag(tmp_path, monkeypatch):
+def store_batches(data: Path, node: str, terms: list[int], *, commit: int, has_wal: bool = False) -> None:
+    """Writes a log with a batch of 50 messages for each of ``terms``."""
+    with closing(LmdbStore.open(data / "main", log="main", node=node, cluster="shop")) as store:
+        if has_wal:
+            store.begin_wal()
+        store.write(Writes(hard_state=HardState(4, None, 0)))
+        for index, term in enumerate(terms, 1):
+            command = encode_entry(index, [(KIND_BATCH, batch(index, count=50))])
+            entry = Entry(index, term, command, entry_crc(index, term, command))
+            store.write(Writes(entries=[entry], hard_state=HardState(4, None, min(commit, index))))
+
+
+def test_the_last_batch_of_a_stopped_node_is_restored(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    commands = {index: encode_entry(index, [(KIND_BATCH, batch(index, count=50))]) for index in (1, 2)}
-    entries = [Entry(index, 3, one, entry_crc(index, 3, one)) for index, one in commands.items()]
-    with closing(LmdbStore.open(tmp_path / "data" / "main", log="main", node="n3", cluster="shop")) as store:
-        store.write(Writes(entries=entries, hard_state=HardState(4, None, 1)))
-    plain = run("backup", "plain", "--data", "data")
-    assert plain.rows[0]["last_seq"] == 50 and "--keep-uncommitted" in plain.err
+    store_batches(tmp_path / "data", "n3", [3, 3], commit=1)
+    assert run("backup", "plain", "--data", "data").code == 0
+    node = ["--data", "new", "--id", "n1", "--cluster", "two", "--peers", "n1=127.0.0.1:1"]
+    restored = run("restore", "plain", "--drill", *node)
+    assert (restored.rows[0]["last_seq"], restored.rows[0]["left_out"]) == (100, 0)
+
+
+@pytest.mark.parametrize("has_wal", [False, True])
+def test_the_copy_that_would_win_an_election_is_backed_up_whole(tmp_path, has_wal):
+    n1, n2, n3 = create_cluster(tmp_path / "cluster", nodes=3, port=free_port(nodes=3)).members
+    store_batches(n1.data, "n1", [1, 1, 2, 2, 2], commit=2, has_wal=has_wal)  # a deposed leader
+    store_batches(n2.data, "n2", [1, 1, 3], commit=1, has_wal=has_wal)
+    store_batches(n3.data, "n3", [1, 1, 3, 3], commit=1, has_wal=has_wal)
+    (row,) = run("backup", str(tmp_path / "backup"), "--dir", str(tmp_path / "cluster")).rows
+    assert (row["node"], row["last_seq"], row["left_out"]) == ("n3", 200, 0)
+
+
+def test_the_flag_says_where_the_log_of_a_named_node_ends(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    store_batches(tmp_path / "data", "n3", [3, 3], commit=1)
     whole = run("backup", "whole", "--data", "data", "--keep-uncommitted")
     assert "term 3, at entry 2" in whole.err and "unknown outcome" in whole.err
-    restored = run("restore", "whole", "--data", "new", "--id", "n1", "--cluster", "two", "--peers", "n1=127.0.0.1:1")
-    assert (restored.rows[0]["last_seq"], restored.rows[0]["left_out"]) == (100, 0)
     unnamed = run("backup", "any", "--dir", "data", "--keep-uncommitted")
     assert unnamed.code == 2 and "--node" in unnamed.err
-
-
-def test_doctor_names_the_flag_without_a_quorum():
-    rows = [node_row({"node": name, "client": None, "role": "unreachable"}, "refused") for name in ("n1", "n2")]
-    assert "--keep-uncommitted" in next(check_quorum(rows)).advice

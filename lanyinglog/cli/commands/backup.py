@@ -54,8 +54,7 @@ _PATH = click.Path(path_type=Path, file_okay=False)
 @click.option(
     "--keep-uncommitted",
     is_flag=True,
-    help="After most disks are lost: keep all that the node of --data or --node has, also writes that may never have "
-    "been acknowledged.",
+    help="Keep all that the node of --data or --node has, even if there is a leader, and print where its log ends.",
 )
 @format_option()
 def backup(
@@ -68,16 +67,16 @@ def backup(
     keep_uncommitted: bool,
     form: str,
 ) -> int:
-    """Back up a running cluster's logs to the new directory TARGET, and verify every entry of the copy.
+    """Back up a cluster's logs to the new directory TARGET, and verify every entry of the copy.
 
     With --server alone the backup is streamed over the network, which needs admin rights. With --dir or --data, run the
-    command on the node's machine. The backup contains every message acknowledged before it started. Exits with 4 if a
-    log is corrupt.
+    command on the node's machine. The backup contains every message acknowledged before it started. Without a
+    leader, it has all entries of its copy, and --dir chooses the most advanced one. Exits with 4 if a log is corrupt.
     """
     context = click.get_current_context()
     names_a_node = is_typed(context, "data") or is_typed(context, "node")
     if keep_uncommitted and not names_a_node:
-        raise ConfigError("--keep-uncommitted needs the node whose disk has survived: give --data or --node")
+        raise ConfigError("--keep-uncommitted needs a node: give --data or --node")
     began = time.monotonic()
     made = datetime.now(UTC).isoformat(timespec="seconds")
     source = _source(context, directory=directory, node=node, data=data, server=server)

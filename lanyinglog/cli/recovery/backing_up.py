@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from lanyinglog.cli.recovery.backup_contents import replay
-from lanyinglog.cli.recovery.backup_sources import BackupJob, Source, Taken
+from lanyinglog.cli.recovery.backup_sources import ALL_ENTRIES, BackupJob, Source, Taken
 from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError, LanyingError, StoreError
 from lanyinglog.format.routes import MAIN, LogRoute, Routes
@@ -22,8 +22,6 @@ from lanyinglog.machine.eras import elections
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store.layout import Identity
 from lanyinglog.store.lmdb_store import LmdbStore
-
-_ALL_ENTRIES = (1 << 63) - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +84,7 @@ def _take(plan: BackupPlan, log: str, target: Path) -> tuple[Taken, Routes]:
             _note_last_entry(directory, identity, commit)
         return fields
 
-    commit_min = _ALL_ENTRIES if plan.keep_uncommitted else 0
+    commit_min = ALL_ENTRIES if plan.keep_uncommitted else 0
     job = BackupJob(log, target, plan.made, content, routes_of_attempts.append, commit_min)
     manifest = plan.source.take(job)
     return manifest, routes_of_attempts[-1]

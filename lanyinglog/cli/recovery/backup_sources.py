@@ -3,6 +3,9 @@
 The bytes come from a node's directory or over its client port (`lanyinglog.client.backup`), and
 `lanyinglog.store.backup` verifies the copy. Each source has two methods. ``take`` backs up one log, and ``for_route``
 returns the source for a log other than ``main``, which the chosen node may not have.
+
+A node stores an entry before it learns of the commit. So unless a leader says what is committed, a backup keeps all
+entries of its copy, as the winner of the next election would.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.quorum import NOT_RUNNING, has_quorum
 from lanyinglog.diagnostics.reports import NodeRow
-from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnsupportedVersion
+from lanyinglog.errors import ConfigError, Unavailable, UnsupportedVersion
 from lanyinglog.format.routes import MAIN, LogRoute, Routes
 from lanyinglog.net.address import Address
 from lanyinglog.store import backup as store_backup
@@ -38,7 +41,8 @@ from lanyinglog.store.raw_backup import RawManifest
 _CATCH_UP_S_MAX = 10.0
 _POLL_S = 0.05
 _ANSWER_S = 5.0
-_IF_LOST = "If most disks are lost, repeat it with --keep-uncommitted"
+ALL_ENTRIES = (1 << 63) - 1
+"""An index above that of any entry."""
 
 Taken = Manifest | RawManifest
 """The manifest of one log's backup. It is raw if the node is of a later release, whose log this one can't read."""
@@ -81,12 +85,13 @@ class Streamed:
         with store_backup.made_whole(job.target) as staging:
             with store_backup.files_in(staging) as write:
                 commit = asyncio.run(download(servers, sender, write))
+            if not sender.leader_answered:
+                commit = ALL_ENTRIES
             manifest = self._finish(staging, max(commit, job.commit_min), sender.node, job)
         if not sender.leader_answered and not job.commit_min:
             output.note(
-                f"lanyinglog: no leader answered, so the backup holds only what {manifest.node} knows to be committed,"
-                " and may lack later acknowledged messages. If the cluster has a leader, add its address to --server."
-                f" {_IF_LOST}"
+                f"lanyinglog: no leader answered, so the backup holds all that {manifest.node} has, and lacks what only"
+                " other nodes have. If the cluster has a leader, add its address to --server"
             )
         return manifest
 
@@ -148,7 +153,7 @@ class FromData:
             return self._stream_from_another_node(job)
         servers = self.servers
         if servers is None:
-            return _copy_stopped(log_directory, job)
+            return _copy(log_directory, job, committed=ALL_ENTRIES)
         return _copy_running(log_directory, job, partial(_remote_rows, servers, log_directory), lambda: servers)
 
     def _log_directory(self, log: str) -> Path:
@@ -189,13 +194,19 @@ class FromDirectory:
         members = {member.node: member for member in self.cluster.members}
         if job.log != MAIN and not self._stored_copies(job.log):
             raise ConfigError(f"no node of {self.directory} has the log {job.log}")
-        answering = self._answering_rows(job.log)
-        if not answering:
-            node = self.node or self._furthest_stopped_node(job.log)
-            return _copy_stopped(members[node].data / job.log, job)
-        # A follower is preferred to the leader, which is busier. Its commit index shows whether it has caught up.
-        best = max(answering, key=lambda row: (row["role"] == "follower", row["commit"]))
-        log_directory = members[self.node or best["node"]].data / job.log
+        rows = self._rows(job.log)
+        answering = self._answering(rows)
+        is_led = bool(answering) and has_quorum(rows)
+        if self.node is not None:
+            node = self.node
+        elif is_led:
+            # A follower is preferred to the leader, which is busier. Its commit index shows whether it has caught up.
+            node = max(answering, key=lambda row: (row["role"] == "follower", row["commit"]))["node"]
+        else:
+            node = self._most_advanced_node(job.log)
+        log_directory = members[node].data / job.log
+        if not answering or (not is_led and self.node is None):
+            return _copy(log_directory, job, committed=ALL_ENTRIES)
         return _copy_running(log_directory, job, partial(self._rows, job.log), partial(servers_in, self.directory))
 
     def _rows(self, log: str) -> list[NodeRow]:
@@ -207,9 +218,8 @@ class FromDirectory:
             return []
         return survey.rows_of_log(servers, log)
 
-    def _answering_rows(self, log: str) -> list[NodeRow]:
+    def _answering(self, rows: Sequence[NodeRow]) -> list[NodeRow]:
         """The rows of the nodes that report a commit index. Raises `Unavailable` if nodes run, but none reports."""
-        rows = self._rows(log)
         answering = [row for row in rows if row["commit"] is not None]
         if answering:
             return answering
@@ -230,17 +240,12 @@ class FromDirectory:
                 copies[member.node] = member.data / log
         return copies
 
-    def _furthest_stopped_node(self, log: str) -> str:
-        """The member that has stored the highest commit index."""
+    def _most_advanced_node(self, log: str) -> str:
+        """The member whose copy would win an election. It has every committed entry (Raft, section 5.4.1)."""
         copies = self._stored_copies(log)
         if not copies:
             raise ConfigError("there is no data: the nodes have never run")
-
-        def stored_commit(node: str) -> int:
-            _, state = store_backup.peek(copies[node])
-            return state.hard.commit
-
-        return max(copies, key=stored_commit)
+        return max(copies, key=lambda node: store_backup.log_end(copies[node]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,14 +274,6 @@ class FromRaw:
 Source = Streamed | FromData | FromDirectory | FromRaw
 
 
-def _copy_stopped(log_directory: Path, job: BackupJob) -> Manifest:
-    """Copies the log of a stopped cluster, up to the commit index that the node has stored."""
-    manifest = _copy(log_directory, job, committed=0)
-    if manifest.left_out:
-        _note_left_out(manifest)
-    return manifest
-
-
 def _copy_running(
     log_directory: Path, job: BackupJob, ask_rows: _AskRows, find_servers: Callable[[], Sequence[Address]]
 ) -> Taken:
@@ -286,16 +283,14 @@ def _copy_running(
     Then the same node streams the log instead.
     """
     committed = _wait_stored(log_directory, ask_rows)
+    is_led = committed > 0 and has_quorum(ask_rows())
     try:
-        manifest = _copy(log_directory, job, committed=committed)
+        return _copy(log_directory, job, committed=committed if is_led else ALL_ENTRIES)
     except SourceChanged:
         if not committed:  # no node has answered, so none could stream
             raise
         identity, _ = store_backup.peek(log_directory)
         return Streamed(find_servers(), identity.node).take(job)
-    if manifest.left_out and (committed == 0 or not _has_leader(ask_rows)):
-        _note_left_out(manifest)
-    return manifest
 
 
 def _copy(log_directory: Path, job: BackupJob, *, committed: int) -> Manifest:
@@ -303,23 +298,6 @@ def _copy(log_directory: Path, job: BackupJob, *, committed: int) -> Manifest:
     return store_backup.take(
         log_directory, job.target, committed=committed, made=job.made, content=job.content, trim=finish_trim
     )
-
-
-def _note_left_out(manifest: Manifest) -> None:
-    output.note(
-        f"lanyinglog: a restore will omit the last {manifest.left_out} entries, which are not known to be "
-        f"committed. If the cluster did not shut down cleanly, start it and back it up again. {_IF_LOST}"
-    )
-
-
-def _has_leader(ask_rows: _AskRows) -> bool:
-    """Whether the rows from ``ask_rows`` show a leader with a quorum. Without a leader, a running node may never learn
-    that its last entries were acknowledged.
-    """
-    try:
-        return has_quorum(ask_rows())
-    except LanyingError:  # the backup is complete all the same
-        return False
 
 
 def _remote_rows(servers: Sequence[Address], log_directory: Path) -> list[NodeRow]:

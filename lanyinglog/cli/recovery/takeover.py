@@ -210,7 +210,7 @@ def _check_is_best(plan: TakeoverPlan, survivors: Sequence[SurvivingCopy]) -> No
     copies = ", ".join(f"{log} from {node}" for log, node in holders.items())
     raise _refusal(
         f"{found}, and no node is best in all logs",
-        f"back up {copies} with --keep-uncommitted, and restore that: see docs/backup.md#after-most-disks-are-lost",
+        f"back up {copies}, and restore that: see docs/backup.md#after-most-disks-are-lost",
     )
 
 
