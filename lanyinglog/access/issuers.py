@@ -72,6 +72,7 @@ class Issuers:
         self._by_issuer: dict[str, list[str]] = {}
         self._sources: dict[str, _Source] = {}
         self._asked = trio.Event()
+        self._is_drill: bool | None = None
 
     def verifier_of(self, issuer: object, audiences: Sequence[object], kid: str) -> Verifier:
         """The verifier for a token's unverified claims. Raises `BadToken`, or `Busy` while ``kid`` is looked up."""
@@ -113,6 +114,8 @@ class Issuers:
         unknown = f"the identity provider has no key with the token's kid {kid!r:.99}"
         if not key.jwks_url:
             raise BadToken(f"{unknown}: load its current JWKS with key set --jwks")
+        if self._is_drill:
+            raise BadToken(f"{unknown}, as far as the backup knew: a drill fetches no JWKS")
         source = self._sources.setdefault(key.jwks_url, _Source())
         if len(source.wanted) < UNKNOWN_KIDS_MAX:
             source.wanted.add(kid)
@@ -139,14 +142,19 @@ class Issuers:
             source.problem = error.message
             raise
 
-    async def run(self) -> None:
-        """Fetches the JWKS that tokens ask for, and on the leader all of them in turn. Runs until cancelled."""
+    async def run(self, is_drill: Callable[[], bool | None] = lambda: False) -> None:
+        """Fetches the JWKS that tokens ask for, and on the leader all of them in turn, once the cluster is known to be
+        no drill. Runs until cancelled.
+        """
         async with trio.open_nursery() as nursery:
             while True:
                 urls = {key.jwks_url for key in self._reader.access.keys.values() if key.jwks_url}
                 self._sources = {url: self._sources.get(url) or _Source() for url in urls}
                 self._asked, now, wait_s = trio.Event(), trio.current_time(), CHECK_S
+                self._is_drill = is_drill()
                 for url, source in self._sources.items():
+                    if self._is_drill is not False:
+                        break
                     if source.is_fetching or not (source.wanted or self._proposer.lease() is not None):
                         continue
                     due_at = source.tried_at + (FETCH_PAUSE_S if source.wanted else REFRESH_S)

@@ -80,6 +80,8 @@ def erasure_of(info: Mapping[str, Any], now: float) -> tuple[int | None, str]:
         if info["max_bytes"] is None and info["max_messages"] is None:
             return None, f"no retention is set, so {stays}, for ever. To have it erased, set an age limit: {remedy}"
         return None, f"{stays}, until newer messages displace it. For a fixed time, set an age limit: {remedy}"
+    if info.get("drill"):
+        return None, f"{stays}, because nothing expires in a drill. The age limit applies again when that is ended"
     if info.get("problem"):
         return None, f"{stays}, because its leader cannot trim old entries: {info['problem']}"
     if info.get("held_bytes"):

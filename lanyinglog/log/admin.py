@@ -86,6 +86,7 @@ class LogAdmin:
             "held_by": core.applier.machine.holder,
             "held_for": _held_for(core.applier.machine),
             "full": core.is_full,
+            "drill": bool(reader.is_drill),
             "level": core.applier.machine.level,
         }
 

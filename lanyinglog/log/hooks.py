@@ -25,9 +25,15 @@ class CoreHooks:
     """Returns what each connected peer has said of its log."""
     all_routes: Callable[[], Routes] = Routes
     """Returns the routes of all logs, so that an error can name the right log. Set it before a core is built."""
+    is_drill: Callable[[], bool | None] = lambda: False
+    """Returns whether the cluster is a drill, or None while that is not known (`node.drill`)."""
     leader_hint: Callable[[], str | None] = lambda: None
     """Returns the leader's client address, if this node knows it. `LogService` sets this hook."""
     wants_read: Callable[[], object] = lambda: None
     """Is called when the conditions of a batch need a disk read. `read_for_conditions` sets this hook."""
     delays: OtherDelays = field(default_factory=OtherDelays)
     """Tells a slow disk from a busy process or a distant peer. `Driver` and `LogService` set its fields."""
+
+    def may_expire(self) -> bool:
+        """Whether data may expire, which it does only in a cluster that is known to be no drill."""
+        return self.is_drill() is False

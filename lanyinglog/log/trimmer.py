@@ -107,15 +107,15 @@ class Trimmer:
         return self._machine.end_bytes - self.base.end_bytes
 
     # --------------------------------------------------------------------------------------------- the leader's part
-    def proposal(self, now: float, wall_ns: int) -> TrimPoint | None:
+    def proposal(self, now: float, wall_ns: int, *, may_expire: bool = True) -> TrimPoint | None:
         """Where the log should begin by its limits. None if nothing would be removed, or if there is an `obstacle`.
-        ``now`` is in monotonic seconds."""
+        ``now`` is in monotonic seconds. No limit applies unless data ``may_expire``."""
         machine = self._machine
         retention, steady_s = machine.log_start.retention, self._steady_s(now, wall_ns)
         if retention.age_s is not None and steady_s < min(retention.age_s, STEADY_CLOCK_S):
             retention = replace(retention, age_s=None)
         self.held_bytes, self.wanted_seq = 0, None
-        if retention.is_unlimited:
+        if retention.is_unlimited or not may_expire:
             return None
         log = LogExtent(
             max(machine.log_start.first_index, self.base.applied + 1),

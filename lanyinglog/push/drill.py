@@ -1,6 +1,6 @@
-"""The row that marks a restored cluster as a *drill*. While it exists, pushers call no webhook and no provider.
+"""The row that marks a restored cluster as a *drill*. While it exists, nobody is called, and nothing expires.
 
-It is in the log, so it holds for every pusher, and after every restart. ``restore --drill`` writes it.
+It is in the log, so it holds for every node and pusher, and after every restart. ``restore --drill`` writes it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Holds back the components that send while the cluster is a drill (`push.drill`). The others run as usual."""
+"""Holds back the components that send or expire while the cluster is a drill (`push.drill`). Others run as usual."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from lanyinglog.client.client import Client
 from lanyinglog.push.drill import DRILL_KEY, end_drill
 from lanyinglog.push.names import SETUP_TABLE
 
-SENDING = frozenset({"webhooks", "webhook-test", "providers"})
-"""The components that make requests."""
+HELD_BACK = frozenset({"webhooks", "webhook-test", "providers", "clock"})
+"""The components that make requests, and the one whose timers expire inboxes, devices and broadcasts."""
 CHECK_S = 1.0
 
 log = structlog.get_logger()

@@ -113,7 +113,7 @@ async def serve(
     meters.forget("component", "start")
     from lanyinglog.push.addresses import AddressPolicy
     from lanyinglog.pusher.context import PusherContext
-    from lanyinglog.pusher.drill import SENDING, DrillGate
+    from lanyinglog.pusher.drill import HELD_BACK, DrillGate
     from lanyinglog.pusher.http.pool import open_pool
 
     log.info("pusher_active", name=settings.name)
@@ -125,4 +125,4 @@ async def serve(
         tasks.start_soon(keep_running, drill.follow, meters.get("component", "drill"))
         for name in components:
             run_one = partial(keep_running, partial(load(name), context), meters.get("component", name))
-            tasks.start_soon(partial(drill.run, run_one) if name in SENDING else run_one)
+            tasks.start_soon(partial(drill.run, run_one) if name in HELD_BACK else run_one)

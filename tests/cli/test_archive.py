@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
-from contextlib import chdir
+from contextlib import chdir, closing
 from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
@@ -23,6 +23,11 @@ from support.waiting import until
 
 from lanyinglog import sync
 from lanyinglog.cli.local.directory import create_cluster
+from lanyinglog.cli.recovery.backup_contents import state_at
+from lanyinglog.cli.recovery.restored_push import scan_table
+from lanyinglog.format.tables import AGES_TABLE
+from lanyinglog.log.tables.applied import AppliedTables
+from lanyinglog.store.lmdb_store import LmdbStore
 
 _, FIND, READ, LOAD, QUERY = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / "archive.md").read_text(), re.DOTALL)
 ORDERS = [("orders.eu", b"17 lots"), ("orders.cn", "三手".encode()), ("orders.eu", b"\xff")]
@@ -101,13 +106,19 @@ def test_duckdb_reads_the_export(shop):
     assert subprocess.check_output(offline, cwd=shop.directory).split()[1:] == [b"orders.cn,1", b"orders.eu,2"]
 
 
-def test_the_copy_has_the_progress_of_a_removed_group_and_no_retention(shop):
+def test_the_copy_has_the_progress_of_a_removed_group_and_its_limits(shop):
     assert shop.shell("group info billing --dir copy").rows[0]["acked"] == 1
-    assert shop.shell("log info --log orders --dir copy").rows[0]["max_age_s"] is None
-    assert not shop.shell("table list lanyinglog.ages --dir copy").rows
-    warned = shop.shell("restore before --data plain --id n1 --cluster plain --peers n1=127.0.0.1:7520").err
-    assert "age limit of the log orders" in warned and "--no-retention" in warned and "log main" not in warned
-    assert "tables prices" in warned
+    assert shop.shell("log info --log orders --dir copy").rows[0]["max_age_s"] is not None
+    assert shop.shell("table list lanyinglog.ages --dir copy").rows
+
+
+def test_no_retention_removes_the_limits(shop):
+    shop.shell("restore before --live --no-retention --data plain --id n1 --cluster plain --peers n1=127.0.0.1:7520")
+    for log in ("orders", "main"):
+        with closing(LmdbStore.open(shop.directory / "plain" / log, log=log, node="n1", cluster="plain")) as store:
+            machine, _ = state_at(store, store.hard_state().commit)
+            assert machine.log_start.retention.is_unlimited
+            assert not list(scan_table(AppliedTables(store, machine), AGES_TABLE))
 
 
 def test_a_drill_is_not_archived(shop):
@@ -177,7 +188,7 @@ def test_a_log_of_a_reused_name_has_its_own_folder(shop):
     )
     assert removed.rows[1]["last_seq"] == len(ORDERS) and "orders was removed" in removed.err
     assert (len(created.rows), changed.rows[1]["last_seq"]) == (1, 0)
-    shop.shell("restore log_set --data young --id n1 --cluster young --peers n1=127.0.0.1:7520")
+    shop.shell("restore log_set --live --data young --id n1 --cluster young --peers n1=127.0.0.1:7520")
     assert shop.shell("archive extract $ARCHIVE second").rows[1]["last_seq"] == 1
     assert "--era" in shop.shell("archive extract $ARCHIVE first --until orders:1", 2).err
     era = shop.shell("archive info $ARCHIVE").rows[1]["era"]

@@ -45,7 +45,7 @@ def taken(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def restored(taken: Path, tmp_path: Path) -> Iterator[Cluster]:
     made = Cluster(tmp_path / "restored", free_port(nodes=3))
-    result = run("restore", str(taken), "--dir", str(made.directory), "--port", str(made.port))
+    result = run("restore", "--live", str(taken), "--dir", str(made.directory), "--port", str(made.port))
     assert result.code == 0, result.err
     try:
         yield made
@@ -78,7 +78,7 @@ def test_a_restored_cluster_has_an_identity_of_its_own(taken: Path, cluster: Clu
     old, new = (json.loads((one.directory / "cluster.json").read_text())["cluster"] for one in (cluster, restored))
     assert old != new
     refused = run(
-        "restore", str(taken), "--data", str(restored.directory / "x"), "--id", "n1", "--cluster", old, *PEERS
+        "restore", "--live", str(taken), "--data", str(restored.directory / "x"), "--id", "n1", "--cluster", old, *PEERS
     )
     assert refused.code == 2 and "new name" in refused.err
 
@@ -86,6 +86,7 @@ def test_a_restored_cluster_has_an_identity_of_its_own(taken: Path, cluster: Clu
 def test_one_node_is_restored_alone(taken: Path, tmp_path: Path) -> None:
     made = run(
         "restore",
+        "--live",
         str(taken),
         "--data",
         str(tmp_path / "n7"),
@@ -109,7 +110,9 @@ def test_restored_nodes_know_each_other_by_backup_and_members(taken: Path, tmp_p
     terms = []
     for number, peers in enumerate(("n1=a:1,n2=b:1", "n2=b:1, n1=a:1", "n1=a:1,n2=c:1")):
         data = tmp_path / str(number)
-        made = run("restore", str(taken), "--data", str(data), "--id", "n1", "--cluster", "new", "--peers", peers)
+        made = run(
+            "restore", "--live", str(taken), "--data", str(data), "--id", "n1", "--cluster", "new", "--peers", peers
+        )
         assert made.code == 0, made.err
         terms.append(peek(data / "main")[1].hard.term)
     assert terms[0] == terms[1] != terms[2]
@@ -128,7 +131,7 @@ def test_what_no_node_would_accept_is_not_restored(
     taken: Path, tmp_path: Path, name: str, peers: str, words: str
 ) -> None:
     target = ("--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", name, "--peers", peers)
-    refused = run("restore", str(taken), *target)
+    refused = run("restore", "--live", str(taken), *target)
     assert refused.code == 2 and words in refused.err, refused.err
 
 
@@ -147,8 +150,8 @@ def test_what_is_there_is_not_overwritten(taken: Path, cluster: Cluster, tmp_pat
     (tmp_path / "mine").write_text("mine")
     for arguments in (
         ("backup", str(tmp_path), "--dir", str(cluster.directory)),
-        ("restore", str(taken), "--dir", str(tmp_path), "--port", str(free_port(nodes=3))),
-        ("restore", str(taken), "--data", str(tmp_path), "--id", "n1", "--cluster", "new", *PEERS),
+        ("restore", "--live", str(taken), "--dir", str(tmp_path), "--port", str(free_port(nodes=3))),
+        ("restore", "--live", str(taken), "--data", str(tmp_path), "--id", "n1", "--cluster", "new", *PEERS),
     ):
         refused = run(*arguments)
         assert refused.code == 2 and "not empty" in refused.err, refused.err
@@ -160,7 +163,7 @@ def test_a_restore_accepts_another_count_of_topics(taken: Path, tmp_path: Path) 
     copy = shutil.copytree(taken, tmp_path / "copy")
     manifest = json.loads((copy / "backup.json").read_text())
     (copy / "backup.json").write_text(json.dumps({**manifest, "topics": manifest["topics"] + 1}))
-    assert run("restore", str(copy), "--dir", str(tmp_path / "new"), "--port", str(free_port())).code == 0
+    assert run("restore", "--live", str(copy), "--dir", str(tmp_path / "new"), "--port", str(free_port())).code == 0
 
 
 def _without_manifest(backup: Path) -> None:
@@ -200,7 +203,7 @@ def test_a_backup_that_is_not_whole_is_recognised(taken: Path, tmp_path: Path, d
     assert callable(damage)
     damage(copy)
     target = tmp_path / "new"
-    refused = run("restore", str(copy), "--dir", str(target), "--port", str(free_port(nodes=3)))
+    refused = run("restore", "--live", str(copy), "--dir", str(target), "--port", str(free_port(nodes=3)))
     assert refused.code == 4, refused.err
     assert words in refused.err
     assert [one.name for one in tmp_path.iterdir()] == ["copy"]
@@ -208,7 +211,10 @@ def test_a_backup_that_is_not_whole_is_recognised(taken: Path, tmp_path: Path, d
 
 def test_a_damaged_log_is_not_backed_up(taken: Path, tmp_path: Path) -> None:
     assert (
-        run("restore", str(taken), "--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", "new", *PEERS).code == 0
+        run(
+            "restore", "--live", str(taken), "--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", "new", *PEERS
+        ).code
+        == 0
     )
     file = tmp_path / "n1" / "main" / "data.mdb"
     # All places are changed, because freed pages have the bytes too.
@@ -223,7 +229,10 @@ def test_traces_of_an_interrupted_try_are_cleared_away(taken: Path, tmp_path: Pa
     (tmp_path / "n1.partial" / "main").mkdir(parents=True)
     (tmp_path / "n1.partial" / "main" / "data.mdb").write_bytes(b"half")
     assert (
-        run("restore", str(taken), "--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", "new", *PEERS).code == 0
+        run(
+            "restore", "--live", str(taken), "--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", "new", *PEERS
+        ).code
+        == 0
     )
     assert [one.name for one in tmp_path.iterdir()] == ["n1"]
 
@@ -243,7 +252,18 @@ def test_a_streamed_backup_is_restored_like_any_other(cluster: Cluster, taken: P
     assert done.code == 0, done.err
     assert (done.rows[0]["node"], done.rows[0]["last_seq"]) == ("n3", last_seq)
     assert {one.name for one in (tmp_path / "b").iterdir()} == {one.name for one in taken.iterdir()}
-    made = run("restore", str(tmp_path / "b"), "--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", "new", *PEERS)
+    made = run(
+        "restore",
+        "--live",
+        str(tmp_path / "b"),
+        "--data",
+        str(tmp_path / "n1"),
+        "--id",
+        "n1",
+        "--cluster",
+        "new",
+        *PEERS,
+    )
     assert made.code == 0, made.err
 
 
@@ -272,10 +292,13 @@ def test_later_nodes_give_a_raw_backup_that_their_release_finishes_and_restores(
         later.stop()
     assert "raw backup" in capfd.readouterr().err
     node = ("--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", "new", *PEERS)
-    assert f"backup NEW --data {raw}" in run("restore", str(raw), *node).err
+    assert f"backup NEW --data {raw}" in run("restore", "--live", str(raw), *node).err
     done = run("backup", finished, "--data", str(raw))
     assert done.code == 0, done.err
-    assert {row["log"]: row["last_seq"] for row in run("restore", finished, *node).rows} == {"main": 1, "orders": 2}
+    assert {row["log"]: row["last_seq"] for row in run("restore", "--live", finished, *node).rows} == {
+        "main": 1,
+        "orders": 2,
+    }
     os.truncate(raw / "orders" / "data.mdb", 8192)
     torn = run("backup", str(tmp_path / "torn"), "--data", str(raw))
     assert torn.code == 4 and "SHA-256" in torn.err
@@ -365,7 +388,9 @@ def test_a_follower_that_is_still_catching_up_is_not_copied(tmp_path: Path, monk
 
 
 def test_servers_of_another_cluster_say_nothing_about_a_log(cluster: Cluster, taken: Path, tmp_path: Path) -> None:
-    made = run("restore", str(taken), "--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", "new", *PEERS)
+    made = run(
+        "restore", "--live", str(taken), "--data", str(tmp_path / "n1"), "--id", "n1", "--cluster", "new", *PEERS
+    )
     assert made.code == 0, made.err
     refused = run("backup", str(tmp_path / "b"), "--data", str(tmp_path / "n1"), "--server", cluster.server)
     assert refused.code == 2 and "belongs to cluster new" in refused.err
@@ -382,7 +407,7 @@ def test_a_restored_cluster_has_members_of_its_own(tmp_path: Path) -> None:
             done = run("cluster", *arguments, "--dir", str(old.directory))
             assert done.code == 0, done.err
         assert run("backup", str(tmp_path / "b"), "--dir", str(old.directory)).code == 0
-        made = run("restore", str(tmp_path / "b"), "--dir", str(new.directory), "--port", str(new.port))
+        made = run("restore", "--live", str(tmp_path / "b"), "--dir", str(new.directory), "--port", str(new.port))
         assert made.code == 0, made.err
         started = new.start()
         assert started.code == 0, started.err

@@ -95,7 +95,7 @@ def test_a_backup_goes_by_the_flag(cluster: Cluster, tmp_path: Path, flag: str, 
     exported = {variable: "/does/not/exist", "LANYINGLOG_NODE": "log1"}
     done = run("backup", target, flag, str(source), environment=exported)
     assert done.code == 0, done.err
-    made = run("restore", target, "--dir", str(tmp_path / "new"), "--port", str(free_port()),
+    made = run("restore", "--live", target, "--dir", str(tmp_path / "new"), "--port", str(free_port()),
                environment={"LANYINGLOG_DATA": "/does/not/exist"})  # fmt: skip
     assert made.code == 0, made.err
     assert (tmp_path / "new" / "cluster.json").is_file()

@@ -145,7 +145,7 @@ async def test_a_restored_cluster_has_the_sessions_wills_and_retained_messages(c
     restored = Cluster(tmp_path / "restored", free_port())
     assert run("backup", str(tmp_path / "copy"), "--server", cluster.server, "--node", "n1").code == 0
     place = "--dir", str(restored.directory), "--port", str(restored.port), "--nodes", "1"
-    assert run("restore", str(tmp_path / "copy"), *place).code == 0
+    assert run("restore", "--live", str(tmp_path / "copy"), *place).code == 0
     try:
         assert run("cluster", "start", "--dir", str(restored.directory), "--no-pusher").code == 0
         client = await connect(restored, 0, "saved", keep=True)

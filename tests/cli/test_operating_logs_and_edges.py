@@ -132,7 +132,7 @@ def test_doctor_names_a_killed_edge_until_it_runs_again(site):
 
 @contextmanager
 def restored(backup, directory, *options):
-    made = lanyinglog(directory, "restore", backup, "--nodes=1", f"--port={free_port(nodes=1)}", *options)
+    made = lanyinglog(directory, "restore", "--live", backup, "--nodes=1", f"--port={free_port(nodes=1)}", *options)
     assert made.code == 0, made.err
     try:
         yield open_cluster(directory).members[0]
@@ -156,7 +156,9 @@ def test_a_restore_brings_back_all_logs_with_routes_and_limits(site, tmp_path):
 
 
 def test_main_from_before_a_create_deletes_and_mixes_nothing(site, tmp_path):
-    assert lanyinglog(tmp_path / "whole", "restore", site.after, "--nodes=1", f"--port={free_port()}").code == 0
+    assert (
+        lanyinglog(tmp_path / "whole", "restore", "--live", site.after, "--nodes=1", f"--port={free_port()}").code == 0
+    )
     with restored(site.before, tmp_path / "new") as node:
         old = (tmp_path / "whole" / "n1" / "data" / "quotes").rename(node.data / "quotes")
         id, content = read_log_id(old), (old / "data.mdb").read_bytes()
@@ -168,14 +170,14 @@ def test_main_from_before_a_create_deletes_and_mixes_nothing(site, tmp_path):
         assert (node.data / f"quotes~{id}" / "data.mdb").read_bytes() == content
         assert lanyinglog(tmp_path / "new", "backup", tmp_path / "mixed" / "main", "--log=main").code == 0
     shutil.copytree(site.after / "quotes", tmp_path / "mixed" / "quotes")
-    refused = lanyinglog(tmp_path / "never", "restore", tmp_path / "mixed", f"--port={free_port()}")
+    refused = lanyinglog(tmp_path / "never", "restore", "--live", tmp_path / "mixed", f"--port={free_port()}")
     assert (refused.code, "another log quotes" in refused.err, (tmp_path / "never").exists()) == (2, True, False)
 
 
 def test_a_log_without_a_backup_or_without_a_route_is_never_passed_over_in_silence(site, tmp_path):
     def restore(backup, name, *options):
         node = ("--id=b", "--cluster=new", "--peers=a=127.0.0.1:1,b=127.0.0.1:2")
-        done = run("restore", str(backup), f"--data={tmp_path / name}", *node, *options)
+        done = run("restore", "--live", str(backup), f"--data={tmp_path / name}", *node, *options)
         return done.code, done.err, sorted(one.name for one in tmp_path.glob(f"{name}/*"))
 
     code, said, written = restore(site.after / "main", "a")

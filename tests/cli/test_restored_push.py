@@ -19,6 +19,8 @@ from support.webhook_receiver import Receiver, receiving
 import lanyinglog.sync
 from lanyinglog.cli.local.processes import is_claimed, running_pid
 from lanyinglog.cli.local.pusher import LocalPusher
+from lanyinglog.cli.recovery.backup_contents import replay
+from lanyinglog.store.layout import Identity
 
 
 @pytest.fixture(scope="module")
@@ -55,6 +57,7 @@ def warnings(text: str) -> str:
 def test_restore_names_the_webhooks_that_it_will_call_and_the_providers_that_it_lacks(backup: Path, tmp_path: Path):
     done = run(
         "restore",
+        "--live",
         str(backup),
         "--dir",
         str(tmp_path),
@@ -66,8 +69,58 @@ def test_restore_names_the_webhooks_that_it_will_call_and_the_providers_that_it_
         "json",
     )
     assert [done.rows[0][key] for key in ("webhooks", "providers", "drill")] == [["billing"], ["webpush"], False]
-    for words in ("calls the original webhooks (billing)", "real phones", "--drill", f"to {tmp_path / 'pusher'}."):
-        assert words in warnings(done.err)
+    assert f"to {tmp_path / 'pusher'}." in warnings(done.err)
+
+
+@pytest.mark.parametrize("choice", [[], ["--drill", "--live"]], ids=["neither", "both"])
+def test_restore_needs_either_drill_or_live(backup: Path, tmp_path: Path, choice: list[str]):
+    refused = run("restore", str(backup), "--dir", str(tmp_path / "new"), *choice)
+    assert (refused.code, "either --drill or --live" in refused.err) == (2, True)
+    assert not (tmp_path / "new").exists()
+
+
+def test_a_live_restore_of_the_backup_of_a_drill_is_no_drill(backup: Path, tmp_path: Path):
+    source = backup
+    for name, choice in (("first", "--drill"), ("second", "--live")):
+        node = ["--data", str(tmp_path / name), "--id", "n1", "--cluster", name, "--peers", "n1=127.0.0.1:1"]
+        assert run("restore", str(source), choice, *node).code == 0
+        source = tmp_path / f"backup of {name}"
+        (row,) = run("backup", str(source), "--data", str(tmp_path / name)).rows
+        contents = replay(tmp_path / name / "main", Identity("main", "n1", name), row["commit"])
+        assert contents.push.drill == (choice == "--drill")
+
+
+def test_a_drill_trims_no_log_until_it_is_ended(tmp_path: Path):
+    original, drill = (Cluster(tmp_path / name, free_port(nodes=1)) for name in ("original", "drill"))
+    logs = ("main", "orders")
+
+    def info_of(log: str) -> dict:
+        return cli(drill, "log", "info", "--log", log).rows[0]
+
+    try:
+        assert cli(original, "cluster", "start", "--nodes", "1", "--port", str(original.port)).code == 0
+        assert cli(original, "log", "create", "orders", "--topics", "orders.>").code == 0
+        with lanyinglog.sync.connect(original.server, timeout=60) as client:
+            client.publish("orders.eu", "tea")
+        for log in logs:
+            assert cli(original, "log", "set", "--log", log, "--max-messages", "1000").code == 0
+        assert cli(original, "backup", str(tmp_path / "backup")).code == 0
+        original.stop()
+        place = ["--nodes", "1", "--port", str(drill.port)]
+        assert cli(drill, "restore", str(tmp_path / "backup"), "--drill", *place).code == 0
+        assert cli(drill, "cluster", "start").code == 0
+        with lanyinglog.sync.connect(drill.server, timeout=60) as client:
+            for topic in ("news", "orders.eu") * 3:
+                client.publish_many(topic, ["tea"] * 1_000)
+            until(lambda: all(info_of(log)["drill"] for log in logs))
+            for log in logs:
+                info = info_of(log)
+                assert (info["max_messages"], info["first_seq"]) == (1_000, 1)
+            client.table("push.setup").delete("drill")
+            until(lambda: all(info_of(log)["first_seq"] > 1 for log in logs))
+    finally:
+        original.stop()
+        drill.stop()
 
 
 def test_a_drill_in_a_directory_from_init_sends_nothing_until_it_is_ended(
@@ -77,7 +130,7 @@ def test_a_drill_in_a_directory_from_init_sends_nothing_until_it_is_ended(
     assert cli(drill, "init", "--hosts", "127.0.0.1", "--port", str(drill.port)).code == 0
     ending = f"lanyinglog table delete --dir {drill.directory} push.setup drill"
     assert ending in warnings(cli(drill, "restore", str(backup), "--drill", "--format", "json").err)
-    again = cli(drill, "restore", str(backup))
+    again = cli(drill, "restore", str(backup), "--live")
     assert (again.code, "is not empty" in again.err) == (2, True)
     pusher = LocalPusher(drill.directory)
     try:
@@ -105,8 +158,8 @@ def test_the_nodes_of_other_machines_are_restored_one_at_a_time_from_their_setti
     text = settings.read_text().replace("/var/lib/lanyinglog", "data")
     old = json.loads((backup / "backup.json").read_text())["cluster"]
     settings.write_text(text.replace('cluster = "lanyinglog"', f'cluster = "{old}"'))
-    assert "needs a new name" in run("restore", str(backup), "--config", str(settings)).err
+    assert "needs a new name" in run("restore", str(backup), "--live", "--config", str(settings)).err
     settings.write_text(text)
-    assert run("restore", str(backup), "--config", str(settings)).code == 0
+    assert run("restore", str(backup), "--live", "--config", str(settings)).code == 0
     (row,) = run("verify", str(settings.parent / "data" / "main")).rows
     assert (row["node"], row["cluster"]) == ("n2", "lanyinglog")

@@ -58,7 +58,9 @@ def test_a_restore_is_told_to_those_who_read_and_write_meanwhile(tmp_path: Path)
             reader.start()
             assert reader.has_read_all.wait(WAIT_S)
             assert old.stop().code == 0
-            restored = run("restore", str(tmp_path / "backup"), "--dir", str(new.directory), "--port", str(new.port))
+            restored = run(
+                "restore", "--live", str(tmp_path / "backup"), "--dir", str(new.directory), "--port", str(new.port)
+            )
             assert restored.code == 0, restored.err
             assert new.start().code == 0
             with client.subscribe("t", start="new", until="last") as messages:

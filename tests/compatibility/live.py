@@ -59,7 +59,7 @@ cluster remove n9
 """
 """These get the servers. Each is a name in the record, so none may change."""
 _OFFLINE = """
-restore backup --data restored --id n1 --cluster restored --peers n1=127.0.0.1:1
+restore backup --live --data restored --id n1 --cluster restored --peers n1=127.0.0.1:1
 verify restored
 verify nothing
 """

@@ -29,7 +29,7 @@ _OFFLINE = """
 archive info archive
 archive extract archive extracted
 archive extract archive too-early --until 2001-01-01T00:00Z
-restore extracted --data undone --id n1 --cluster undone --peers n1=127.0.0.1:1 --no-retention
+restore extracted --drill --data undone --id n1 --cluster undone --peers n1=127.0.0.1:1 --no-retention
 """
 """Each is a name in the record, so none may change."""
 REQUESTS = """

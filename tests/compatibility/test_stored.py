@@ -94,9 +94,9 @@ def opened(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
     identity = ["--data", str(data), "--id", "n1", "--cluster", cluster, "--peers", f"n1={peer}"]
     if archive.name.startswith("archive"):
         run("archive", "extract", unpack(archive, tmp_path / "archive"), tmp_path / "backup")
-        run("restore", tmp_path / "backup", *identity)
+        run("restore", "--live", tmp_path / "backup", *identity)
     elif is_backup:
-        run("restore", unpack(archive, tmp_path / "backup"), *identity)
+        run("restore", "--live", unpack(archive, tmp_path / "backup"), *identity)
     else:
         run("verify", unpack(archive, data, "main"))
     times = ["--heartbeat", "0.02", "--election-timeout", "0.1"]

@@ -27,6 +27,7 @@ from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.members import Members
 from lanyinglog.mqtt.leader.duties import run_mqtt_duties
 from lanyinglog.mqtt.leader.retained_expiry import RETAINED_AGES
+from lanyinglog.node.drill import DrillMark
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.messages import PeerMessage, from_parts, to_parts
 
@@ -71,6 +72,7 @@ class LogNode:
         )
         environment = NodeEnvironment(self.name, self.name, client_of=lambda name: name, connected=lambda name: True)
         self.service = LogService("main", driver=self.driver, store=self.store, environment=environment)
+        self._hooks.is_drill = DrillMark(self.driver, self.service.reader).is_drill
         self.is_alive, self._scope = True, trio.CancelScope()
         self.cluster.nursery.start_soon(self._run, self._scope, self.driver, self.service)
         for other in self.cluster.alive:

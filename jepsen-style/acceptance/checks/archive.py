@@ -160,7 +160,7 @@ def _destroy_under_load(deployment: Deployment) -> dict[str, float]:
     deployment.run(f"archive extract {ADDRESS}", place / "last")
     deployment.environment = {key: one for key, one in deployment.environment.items() if "_TLS_" not in key}
     port = reserve_cluster_ports(deployment.stack, nodes=1, logs=1)
-    deployment.run(f"restore --nodes 1 --port {port} --dir", place / "new", place / "last")
+    deployment.run(f"restore --live --nodes 1 --port {port} --dir", place / "new", place / "last")
     deployment.stack.callback(deployment.attempt, "cluster stop --dir", place / "new")
     deployment.run("cluster start --no-pusher --dir", place / "new")
     with sync.connect(f"127.0.0.1:{port}", timeout=WAIT_S_MAX) as client:

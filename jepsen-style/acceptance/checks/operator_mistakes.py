@@ -123,7 +123,19 @@ class _Trial:
         settings, peers = node.config_file.read_text(), ",".join(f"{one.node}={one.peer}" for one in self._nodes)
         run_cli("backup", backup, "--data", str(node.data))
         node.data.rename(node.directory / "kept")
-        run_cli("restore", backup, "--data", str(node.data), "--id", node.node, "--cluster", "other", "--peers", peers)
+        run_cli(
+            "restore",
+            backup,
+            "--live",
+            "--data",
+            str(node.data),
+            "--id",
+            node.node,
+            "--cluster",
+            "other",
+            "--peers",
+            peers,
+        )
         node.config_file.write_text(re.sub(r"(?m)^cluster = .*", 'cluster = "other"', settings))
         with self._only(self._nodes):
             _until("doctor sees the majority", lambda: re.search("was restored.*2 of 3 nodes answer", self._problems()))

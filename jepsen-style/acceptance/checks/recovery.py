@@ -126,7 +126,10 @@ def _restore_with_tls(place: Cluster) -> int:
     lost = {*acknowledged[:backed_up], *acknowledged[stopped:]} - set(stored)
     require(not lost, f"lost: {lost}")
     run_cli("init", "--dir", str(drill), "--cluster", "drill", "--hosts", hosts, "--port", str(place.port))
-    require("new CA" in run_cli("restore", str(backup), "--dir", str(drill)).stderr, "restore is silent on a new CA")
+    require(
+        "new CA" in run_cli("restore", str(backup), "--drill", "--dir", str(drill)).stderr,
+        "restore is silent on a new CA",
+    )
     return len(stored)
 
 

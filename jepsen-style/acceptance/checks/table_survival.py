@@ -46,7 +46,7 @@ def run(scale: Scale) -> dict[str, Any]:
         cluster.stop()
         with ExitStack() as stack:
             port = reserve_cluster_ports(stack, nodes=3)
-            run_cli("restore", str(backup), "--dir", str(directory), "--port", str(port))
+            run_cli("restore", str(backup), "--live", "--dir", str(directory), "--port", str(port))
             restored = Cluster(directory, stack, nodes=3, port=port)
             try:
                 restored.start()

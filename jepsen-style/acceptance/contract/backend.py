@@ -97,7 +97,7 @@ class Backend:
         await asyncio.to_thread(self._cluster.kill_all)
         self._cluster = self._stack.enter_context(running(nodes=1, started=False))
         target = ["--dir", str(self._cluster.directory)]
-        await asyncio.to_thread(run_cli, "restore", str(self.directory / "backup"), *target)
+        await asyncio.to_thread(run_cli, "restore", "--live", str(self.directory / "backup"), *target)
         await self._connect()
 
     async def stored(self, topic: str) -> list[str]:

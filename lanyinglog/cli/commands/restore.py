@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -50,7 +51,6 @@ from lanyinglog.text.escaping import shell_word
 
 _PATH = click.Path(path_type=Path, file_okay=False)
 _ONLY_DIR = "it applies only to --dir; with --data, --peers names the members"
-_EXPIRY_WARNING_S = 3_600
 _RestoreNode = Callable[..., Restored]
 """`restore_node` with all arguments but those that name the node."""
 
@@ -76,10 +76,11 @@ _RestoreNode = Callable[..., Restored]
     type=click.Path(path_type=Path, dir_okay=False),
     help="Settings of one node, instead of --dir. They name its data directory, its cluster and the members.",
 )
-@click.option("--drill", is_flag=True, help="Make a copy that calls no webhook and wakes no phone until you end that.")
 @click.option(
-    "--no-retention", is_flag=True, help="Lift the limits of all restored logs and tables, so that old data stays."
+    "--drill", is_flag=True, help="Make a copy that calls nobody, and in which nothing expires, until you end that."
 )
+@click.option("--live", is_flag=True, help="Replace the old cluster: call its webhooks, and apply its limits at once.")
+@click.option("--no-retention", is_flag=True, help="Lift the limits of all restored logs and tables for good.")
 @click.option("--empty", multiple=True, metavar="LOG", help="Let this log begin without messages. May be repeated.")
 @format_option()
 def restore(
@@ -93,15 +94,15 @@ def restore(
     peers: str | None,
     file: Path | None,
     drill: bool,
+    live: bool,
     no_retention: bool,
     empty: tuple[str, ...],
     form: str,
 ) -> int:
     """Create a new cluster from BACKUP, with the same logs, seqs, timestamps and producer deduplication state.
 
-    No node is started. For a cluster on several machines, restore the same BACKUP with --config or --data on each
-    before starting any node. Without --drill, the new cluster calls the same webhooks as the old one. Exits with 4 if
-    the backup is incomplete or corrupt.
+    It needs either --drill or --live. No node is started. For a cluster on several machines, restore the same BACKUP
+    with --config or --data on each before starting any node. Exits with 4 if the backup is incomplete or corrupt.
     """
     given = applies(click.get_current_context(), "directory", "data", "file")
     if given is None:
@@ -109,18 +110,18 @@ def restore(
             "restore needs either --dir (a new cluster directory), --data (one node's data directory) or --config (one"
             " node's settings)"
         )
+    if drill == live:
+        refusal = ConfigError("restore needs either --drill or --live")
+        refusal.advice = (
+            "--drill makes a copy that calls nobody, and in which nothing expires, until you end that. With --live, the"
+            " new cluster calls the old one's webhooks, and deletes what is past its limits, as soon as it runs"
+        )
+        raise refusal
     began = time.monotonic()
-    expires: dict[str, int | None] = {}
     config: NodeConfig | None = None
-
-    def restore_one(data: Path, **of_node: Any) -> Restored:
-        restored = restore_node(logs, data, empty=empty, drill=drill, no_retention=no_retention, **of_node)
-        if not no_retention:
-            expires.update(restored.expires)  # no node needs to have all logs
-        return restored
-
     try:
         logs = read_backup(source)
+        restore_one = partial(restore_node, logs, empty=empty, drill=drill, no_retention=no_retention)
         manifest = logs[MAIN].manifest
         if given == "directory":
             assert directory is not None
@@ -130,7 +131,8 @@ def restore(
                 config, nodes, restored = _restore_members(restore_one, manifest, directory)
                 name = config.cluster
             else:
-                _refuse_deployment(source, directory, " --drill" * drill + " --no-retention" * no_retention)
+                flags = " --drill" * drill + " --live" * live + " --no-retention" * no_retention
+                _refuse_deployment(source, directory, flags)
                 name, restored = _restore_cluster(restore_one, directory.absolute(), nodes=nodes, port=port)
             made: dict[str, Any] = {"directory": str(directory), "cluster": name, "node": None, "nodes": nodes}
             start = f"start it with: {output.command('cluster start', directory)}"
@@ -162,13 +164,6 @@ def restore(
     for name in sorted(logs.keys() - {MAIN, *(route.name for route in restored.routes)}):
         why = "main has no route to it: it was created after the backup of main, or removed before"
         output.warn(f"the log {name} is not restored, and stays in {logs[name].directory}: {why}", form=form)
-    for name, expires_ns in expires.items():
-        if expires_ns is not None and expires_ns / 1e9 < time.time() + _EXPIRY_WARNING_S:
-            loss = f"the age limit of the log {name} will remove restored messages within an hour of its start"
-            output.warn(f"{loss}. To keep them, restore with --no-retention instead", form=form)
-    if restored.expiring_tables and not no_retention:
-        loss = f"old rows will expire in the tables {', '.join(restored.expiring_tables):.200}"
-        output.warn(f"{loss}. To keep them, restore with --no-retention instead", form=form)
     cluster_directory = directory if given == "directory" else None
     for warning in restored.push.warnings(providers_place, cluster_directory):
         output.warn(warning, form=form)

@@ -30,14 +30,11 @@ _READ_BYTES = 4 << 20
 
 
 class BackupContents(NamedTuple):
-    """What a replay finds in the backup of one log. ``summary`` has fields of the manifest. ``expires`` is when an age
-    limit passes the oldest message, in ns.
-    """
+    """What a replay finds in the backup of one log. ``summary`` has fields of the manifest."""
 
     summary: dict[str, int]
     logs: LogTable
     push: RestoredPush
-    expires: int | None
     expiring_tables: Sequence[str]
 
 
@@ -58,13 +55,9 @@ def replay(directory: Path, identity: Identity, commit: int, *, with_topics: boo
             for _ in counts.update(LogView(store, (), recent, *bounds, machine.purges.purged)):
                 pass
             found["topics"] = counts.topics.count
-        expires = None
-        if (age_s := machine.log_start.retention.age_s) is not None and first_seq <= machine.last_seq:
-            oldest = store.index_of_seq(first_seq)
-            expires = (machine.last_timestamp if oldest is None else store.record(oldest).timestamp) + age_s * 10**9
         tables = AppliedTables(store, machine)
         expiring = [row.key for row in scan_table(tables, AGES_TABLE)]
-        return BackupContents(found, machine.logs, RestoredPush.of(tables), expires, expiring)
+        return BackupContents(found, machine.logs, RestoredPush.of(tables), expiring)
     finally:
         store.close()
 

@@ -1,4 +1,4 @@
-"""What a restored cluster will send to the outside, and what it lacks for that. ``restore`` warns of both."""
+"""Whether a restored cluster is a drill, and what it lacks in order to send. ``restore`` warns of both."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.levels import TABLES_SINCE
 from lanyinglog.format.notifications import compact_json
-from lanyinglog.format.tables import KeySet, Row, put
+from lanyinglog.format.tables import KeySet, Row, delete, put
 from lanyinglog.log.tables.applied import AppliedTables, ScanQuery
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL
 from lanyinglog.machine.feature_level import encode_level
@@ -49,15 +49,8 @@ class RestoredPush:
         """
         if self.drill:
             yield (
-                "this cluster is a drill: its pushers call no webhook and wake no phone. To end the drill, and send"
-                f" what has been waiting, run: {end_drill(directory)}"
-            )
-        elif self.webhooks or self.providers:
-            effects = [f"calls the original webhooks ({_listed(self.webhooks)})"] if self.webhooks else []
-            effects += ["wakes the users' real phones once it has the providers"] if self.providers else []
-            yield (
-                f"as soon as a pusher runs, this cluster {' and '.join(effects)}. It repeats what was waiting at the"
-                " time of the backup. For a copy that sends nothing, restore with --drill instead"
+                "this cluster is a drill: it calls nobody, and nothing expires. To end the drill, which sends what has"
+                f" been waiting and deletes what is past its limits, run: {end_drill(directory)}"
             )
         if self.providers:
             keys = (
@@ -70,9 +63,12 @@ class RestoredPush:
             )
 
 
-def drill_commands(manifest: Manifest) -> list[tuple[int, bytes]]:
-    """The commands that make a restored ``main`` a drill. Its backup may be older than tables."""
-    change = put(SETUP_TABLE, DRILL_KEY, compact_json({"backup": manifest.made}))
+def drill_commands(manifest: Manifest, *, is_drill: bool) -> list[tuple[int, bytes]]:
+    """The commands that put or delete the mark of a drill in a restored ``main``, which may be older than tables."""
+    if is_drill:
+        change = put(SETUP_TABLE, DRILL_KEY, compact_json({"backup": manifest.made}))
+    else:
+        change = delete(SETUP_TABLE, DRILL_KEY)
     producer = hashlib.sha256(f"{DRILL_KEY} {manifest.sha256}".encode()).digest()[:16]
     batch = encode_batch(producer, 1, [encode_in_parts(change.topic, [change.payload], [change.key])])
     return [(KIND_LEVEL, encode_level(TABLES_SINCE, "0.1.0")), (KIND_BATCH, batch)]

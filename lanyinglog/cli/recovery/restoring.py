@@ -48,9 +48,6 @@ class Restored:
     logs: Sequence[Manifest]
     routes: Sequence[LogRoute]
     push: RestoredPush
-    expires: Mapping[str, int | None]
-    """For each log of this node, when an age limit passes its oldest message, in ns: see `BackupContents`."""
-    expiring_tables: Sequence[str]
 
 
 def read_backup(source: Path) -> dict[str, LogBackup]:
@@ -84,12 +81,11 @@ def restore_node(
     cluster: str,
     peers: Mapping[str, Address],
     empty: Collection[str] = (),
-    drill: bool = False,
+    drill: bool,
     no_retention: bool = False,
 ) -> Restored:
     """Writes the logs of ``node`` into ``data``. The logs and parts in ``empty`` are left for the nodes to found."""
-    expires: dict[str, int | None] = {}
-    _, table, push, expires[MAIN], expiring_tables = _copy(logs[MAIN], data / MAIN)
+    _, table, push, expiring_tables = _copy(logs[MAIN], data / MAIN)
     lifting = [(KIND_SETTINGS, encode_settings(asdict(Retention())))] if no_retention else []
     lifted = " no retention" if no_retention else ""
     routes = _placed(table, peers)
@@ -98,17 +94,17 @@ def restore_node(
     # Nodes that were restored from different backups of any log must reject each other.
     others = "".join(f" {logs[name].manifest.sha256}" for name in kept)
     if drill:  # and so must those that were restored with and without it
-        changes, others, push = (
-            changes + drill_commands(logs[MAIN].manifest),
-            f"{others} drill",
-            replace(push, drill=True),
-        )
+        others += " drill"
+    if drill or push.drill:  # the backup of a drill has the mark, which a live cluster must not inherit
+        changes += drill_commands(logs[MAIN].manifest, is_drill=drill)
+    if push.drill and not drill:  # earlier releases left the mark there
+        others += " live"
     if no_retention and expiring_tables:
         changes.append((KIND_BATCH, _without_ages(logs[MAIN].manifest, expiring_tables)))
     _adopt(logs[MAIN].manifest, data / MAIN, Identity(MAIN, node, cluster), peers, changes + lifting, others + lifted)
     for route in (route for route in routes if route.name in kept and node in route.nodes):
         backup, directory = logs[route.name], data / route.name
-        _, own_table, _, expires[route.name], _ = _copy(backup, directory)
+        own_table = _copy(backup, directory).logs
         own = own_table.routes.get(route.name)
         if own is None:  # it was copied before its first entry
             shutil.rmtree(directory)
@@ -121,7 +117,7 @@ def restore_node(
         members = {name: peers[name].shifted(route.port_offset) for name in route.nodes}
         _adopt(backup.manifest, directory, Identity(route.name, node, cluster), members, lifting, lifted)
         write_log_id(directory, route.id)
-    return Restored([logs[name].manifest for name in (MAIN, *kept)], routes, push, expires, expiring_tables)
+    return Restored([logs[name].manifest for name in (MAIN, *kept)], routes, replace(push, drill=drill))
 
 
 def _without_ages(manifest: Manifest, tables: Sequence[str]) -> bytes:

@@ -70,8 +70,8 @@ class ExpiryScan:
 
 
 class RowExpiry:
-    """Deletes expired rows while this node leads. It runs on followers too, so that a new leader knows how long it has
-    had each row.
+    """Deletes expired rows while this node leads, except in a drill. It runs on followers too, so that a new leader
+    knows how long it has had each row.
     """
 
     def __init__(self, reader: LogReader, proposer: LogProposer, own_ages: Mapping[str, AgeOfRow]) -> None:
@@ -99,7 +99,10 @@ class RowExpiry:
         while True:
             self._ages.note(reader.last_seq, reader.slowest_ns(), trio.current_time())
             try:
-                self._scans = await self._wanted_scans() if self._proposer.leads else {}
+                if self._proposer.leads and reader.may_expire:
+                    self._scans = await self._wanted_scans()
+                else:
+                    self._scans = {}
             except LanyingError as error:
                 self._warn(AGES_TABLE, error)
             reader.tables.expiry_problem = next((scan.problem for scan in self._scans.values() if scan.problem), None)

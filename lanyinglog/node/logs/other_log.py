@@ -100,6 +100,7 @@ class _OtherLog:
         self._channel_fd = channel_fd
         self._leader = AssignedLeader()
         self._main: RemoteReader | None = None
+        self._is_drill: bool | None = None
 
     async def serve(self) -> None:
         assignment, config = self._assignment, self._assignment.config
@@ -113,6 +114,7 @@ class _OtherLog:
             first_routes=Routes(assignment.parts),
             founding=assignment.founding,
             all_routes=self._all_routes,
+            is_drill=lambda: self._is_drill,
         )
         async with open_log(config, setup) as server:
             await server.serve_clients(await self._follow_keys(server.nursery, server.tls))
@@ -162,10 +164,11 @@ class _OtherLog:
         await answer_parent(self._channel_fd, {"prefer": partial(self._prefer, server.driver), **monitoring})
         signal.raise_signal(signal.SIGTERM)
 
-    async def _prefer(self, driver: Driver, node: str | None) -> bool:
-        """Notes that ``node`` should lead this log. Returns whether the log has committed an entry, which the
-        supervisor has ``main`` record.
+    async def _prefer(self, driver: Driver, node: str | None, is_drill: bool | None) -> bool:
+        """Notes that ``node`` should lead this log, and whether the cluster is a drill. Returns whether the log has
+        committed an entry, which the supervisor has ``main`` record.
         """
+        self._is_drill = is_drill
         self._leader.assign(node)
         return driver.machine.logs.own != MAIN
 

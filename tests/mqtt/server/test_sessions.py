@@ -10,6 +10,7 @@ from support.mqtt_client import properties
 
 from lanyinglog.format.mqtt_sessions import EXPIRY_S_MAX
 from lanyinglog.log.mqtt.log import MqttLog
+from lanyinglog.log.reader import LogReader
 from lanyinglog.mqtt.protocol.fields import varint
 from lanyinglog.mqtt.protocol.packets import (
     V5,
@@ -112,6 +113,13 @@ async def test_disconnect_can_change_the_session_expiry(node, autojump_clock):
     await (await node.connect(keep=True)).send(DisconnectPacket(0, properties(session_expiry=2)))
     await trio.sleep(5)
     assert not (await node.connect(keep=True)).connack.session_present
+
+
+async def test_a_session_outlasts_its_expiry_in_a_drill(node, monkeypatch, autojump_clock):
+    monkeypatch.setattr(LogReader, "may_expire", False)
+    await (await node.connect(keep=True)).send(DisconnectPacket(0, properties(session_expiry=2)))
+    await trio.sleep(5)
+    assert (await node.connect(keep=True)).connack.session_present
 
 
 async def test_a_silent_client_is_disconnected_after_one_and_a_half_keep_alive_periods(node, autojump_clock):
