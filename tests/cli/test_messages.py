@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from support.cli_process import Cluster, run
+from support.prerequisites import needs
 
 from lanyinglog.cli.messages import _terminal_line
 from lanyinglog.format.batch import Message
@@ -112,6 +113,25 @@ def test_a_worker_that_is_told_to_stop_has_confirmed_what_it_printed(cluster: Cl
     assert process.returncode == 143
     (group,) = run("group", "info", "stopped", "--server", cluster.server).rows
     assert len(printed) - 1 <= group["acked"] <= len(printed)  # the signal may come right behind the last line
+
+
+@needs("Linux")
+def test_a_job_in_a_pipe_waits_for_its_reader_and_is_released_if_that_leaves(cluster: Cluster) -> None:
+    at = ("--server", cluster.server)
+    run("publish", "piped", *at, stdin=b"1\n2\n3\n4\n")
+    work = ("subscribe", "piped", "--group", "piped", "--format", "raw", *at)
+    with subprocess.Popen([sys.executable, "-m", "lanyinglog", *work], stdout=subprocess.PIPE, bufsize=0) as process:
+        try:
+            assert process.stdout is not None
+            assert process.stdout.read(100) == b"1\n"
+            assert process.stdout.read(1) == b"2"
+            process.stdout.close()
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
+    (group,) = run("group", "info", "piped", *at).rows
+    assert (group["acked"], group["failed"]) == (1, 0)
+    assert sorted(run(*work, "--count", "3").out.split()) == [b"2", b"3", b"4"]
 
 
 def test_a_group_that_is_there_knows_its_topics(cluster: Cluster) -> None:

@@ -40,7 +40,7 @@ from lanyinglog.cli.messages import (
 from lanyinglog.cli.options import Command, Count, command_here, option, parse_time, warn_if_typed
 from lanyinglog.cli.sigterm import ended_by_sigterm
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.terminal.stdio import raise_if_reader_gone
+from lanyinglog.cli.terminal.stdio import raise_if_reader_gone, wait_until_read
 from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, Trimmed, UnknownGroup, UnknownLog
 from lanyinglog.format.batch import Message
@@ -50,6 +50,7 @@ from lanyinglog.format.routes import in_words
 
 if TYPE_CHECKING:
     from lanyinglog.client.blocking import Client, Jobs, Subscription
+    from lanyinglog.client.consumer.job import Job
 
 _POLL_S = 1.0
 _POLLS_BEFORE_NOTICE = 2
@@ -126,8 +127,8 @@ def subscribe(
     TIME is ISO 8601, nanoseconds since the epoch, or a relative time such as -5m. If a node fails, the subscription
     continues on another. If the filters span several logs, order holds within each, and --from applies to each.
 
-    With --group, each message is acknowledged once it is printed. A new group starts at --from, and an existing group
-    needs no FILTER.
+    With --group, each message is acknowledged once it is printed, or in a pipe on Linux once it has been read. A new
+    group starts at --from, and an existing group needs no FILTER.
     """
     position = parse_start(start or ("first" if until or group else "new"), now_ns=time.time_ns())
     write = message_writer(form)
@@ -226,13 +227,25 @@ def _print_jobs(jobs: Jobs, write: Callable[[list[Message]], None], count: int |
         except TimeoutError:
             raise_if_reader_gone()
             continue
+        _hand_over(job, write)
+        printed += 1
+
+
+def _hand_over(job: Job, write: Callable[[list[Message]], None]) -> None:
+    """Prints ``job``, and acknowledges it once it has been read. If that fails, it releases the job and raises.
+
+    A pipe thus holds one job at a time, so a reader with a buffer of its own can't take many at once.
+    """
+    failure: BaseException | None = None
+    with job:  # extends the ack timeout while the reader is busy with the job before
         try:
             write([in_log(Message, job.log)(job.seq, job.timestamp, job.topic, job.key, job.headers, job.payload)])
-        except OSError:  # a closed pipe or a full disk is not the message's fault
+            wait_until_read()
+        except BaseException as error:  # not the job's fault, but the block would fail the job and swallow the error
             job.release()
-            raise
-        job.ack()
-        printed += 1
+            failure = error
+    if failure is not None:
+        raise failure
 
 
 def _batches(client: Client, subscription: Subscription, filters: str) -> Iterator[list[Message]]:

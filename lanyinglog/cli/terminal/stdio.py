@@ -14,7 +14,9 @@ import errno
 import io
 import os
 import select
+import stat
 import sys
+import time
 from typing import Any, TextIO
 
 from lanyinglog.errors import LanyingError, Outcome
@@ -23,6 +25,8 @@ from lanyinglog.platforms import IS_POSIX
 STDIN = 0
 STDOUT = 1
 STDERR = 2
+_PAUSE_S_MIN = 0.000_02
+_PAUSE_S_MAX = 0.02
 
 
 class ReaderGone(Exception):
@@ -139,3 +143,30 @@ def raise_if_reader_gone() -> None:
     output.register(STDOUT, 0)  # errors only: pipes and sockets report one when the reader is gone
     if output.poll(0):
         raise ReaderGone
+
+
+def wait_until_read() -> None:
+    """Waits until all output has been read, if it goes into a pipe. Raises `ReaderGone` if some never will be.
+
+    No event tells that a pipe is empty, so it polls, ever less often.
+    """
+    if sys.platform != "linux":  # others do not tell a pipe's writer how much is unread
+        return
+    if not stat.S_ISFIFO(os.fstat(STDOUT).st_mode):
+        return
+    pause_s = _PAUSE_S_MIN
+    while _unread_bytes():
+        try:
+            raise_if_reader_gone()
+        except ReaderGone:
+            if _unread_bytes():  # otherwise it has read the rest just before it left
+                raise
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+
+
+def _unread_bytes() -> int:
+    import fcntl  # Windows has neither
+    import termios
+
+    return int.from_bytes(fcntl.ioctl(STDOUT, termios.FIONREAD, bytes(4)), sys.byteorder)
