@@ -110,6 +110,15 @@ def test_pages_go_beyond_the_seqs_of_group_info(dlq, monkeypatch) -> None:
     assert dlq("drop", f"--seq={everything[9]['seq']}")[0]["letters"] == 11
 
 
+def test_dropping_without_a_selection_needs_a_yes(cluster: Cluster, group: str) -> None:
+    drop = ("dlq", "drop", group, "--server", cluster.server)
+    refused = run(*drop)
+    assert refused.code == 2 and "(12) in the log main? Confirm with --yes" in refused.err
+    assert len(run("dlq", "list", *drop[2:]).rows) == 12
+    assert run(*drop, "--yes").rows[0]["letters"] == 0
+    assert run(*drop).code == 0
+
+
 def test_a_trace_is_shown_with_a_line_for_each_frame(cluster: Cluster, group: str) -> None:
     shown = run("dlq", "list", group, "--key=k3", "--full", "--format=table", "--server", cluster.server).out.decode()
     assert "trace          shop.py:9 in bill\n               <tax>.py:4 in \\x1brate\n" in shown

@@ -70,6 +70,17 @@ def test_jobs_from_before_a_seek_settle_nothing(cluster: Cluster, client) -> Non
         assert [one.payload for one in results] == [b"1", b"2", b"3"]
 
 
+def test_filters_that_discard_unfinished_jobs_need_a_yes(cluster: Cluster, client) -> None:
+    with client.work("narrow", ["narrow.a", "narrow.b", "narrow.c"]):
+        pass
+    client.publish_many("narrow.a", ["order"] * 3)
+    assert cli(cluster, "group set narrow --filter narrow.a --filter narrow.b").code == 0
+    refused = cli(cluster, "group set narrow --filter narrow.b")
+    assert refused.code == 2 and "Discard 3 unfinished jobs in the log main?" in refused.err
+    assert client.ask("group_info", group="narrow")["filters"] == ["narrow.a", "narrow.b"]
+    assert cli(cluster, "group set narrow --filter narrow.b --yes").rows[0]["missed"] == 3
+
+
 def test_new_filters_go_on_where_the_group_is(cluster: Cluster, client) -> None:
     client.publish("set.a", b"done")
     with client.work("set", "set.a", ack_timeout=timedelta(seconds=50)) as jobs:

@@ -64,7 +64,7 @@ def test_a_wrong_wish_is_wrong_usage_and_changes_nothing(
 
 def test_a_limit_is_set_seen_obeyed_and_lifted(cluster: Cluster) -> None:
     assert run("publish", "kept", "--file", "-", "--server", cluster.server, stdin=b"line\n" * 500).code == 0
-    (set_to,) = run("log", "set", "--max-messages", "10", "--max-age", "7d", "--server", cluster.server).rows
+    (set_to,) = run("log", "set", "--max-messages", "10", "--max-age", "7d", "--yes", "--server", cluster.server).rows
     assert (set_to["max_messages"], set_to["max_age_s"], set_to["max_bytes"]) == (10, 604_800, None)
     with lanyinglog.sync.connect(cluster.server) as client:
         while client.log_info()["first_seq"] == 1:

@@ -62,7 +62,7 @@ def test_the_commands_show_the_topics_and_destroy_no_login_unasked(cli):
     added = cli("login", "add", "a@b.c", "--key", "devices", "--format", "table")
     assert len(added.out.strip()) == 24 and "tele/a%40b%2Ec/#" in added.err
     assert "--replace" in cli("login", "add", "a@b.c", "--key", "devices").err
-    assert "--yes" in cli("key", "revoke", "devices", "--format", "table").err
+    assert "--yes" in cli("key", "revoke", "devices").err
     assert cli("key", "revoke", "devices", "--yes").rows == [{"key": "devices", "removed_logins": 1}]
     assert "write 'tele.>'" in cli("key", "set", "devices", "--publish", "tele/#").err
 

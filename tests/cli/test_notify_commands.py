@@ -68,7 +68,8 @@ def test_a_user_is_notified_by_the_rules_of_a_category_and_forgotten(server):
     shown = ok("user", "inbox", "anna", "--format", "table").out
     assert shown.count(b"Sale") == 2 and b"\x1b[2J" not in shown
     assert [one["id"] for one in ok("device", "list", "anna").rows] == [phone["device"]]
-    ok("user", "forget", "anna")
+    assert "Confirm with --yes" in run("user", "forget", "anna", "--server", server).err
+    ok("user", "forget", "anna", "--yes")
     with sync.connect(server) as client:
         assert client.push.forget("anna", wait=30)
         assert (client.push.inbox("anna"), client.push.devices("anna")) == ([], [])

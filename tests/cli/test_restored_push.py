@@ -137,7 +137,8 @@ def test_a_drill_in_a_directory_from_init_sends_nothing_until_it_is_ended(
         for starts in (1, 2):
             assert cli(drill, "cluster", "stop").code == cli(drill, "cluster", "start").code == 0
             until(lambda starts=starts: pusher.log_file.read_text().count('"pusher_drill"') == starts)
-        assert cli(drill, "user", "forget", "anna").rows[0]["applied"]  # so the other components have been working
+        [forgotten] = cli(drill, "user", "forget", "anna", "--yes").rows
+        assert forgotten["applied"]  # so the other components have been working
         assert "drill" in {row["check"] for row in cli(drill, "doctor").rows if not row["ok"]}
         assert "restored as a drill" in cli(drill, "webhook", "test", "billing").err
         assert receiver.requests == []

@@ -82,13 +82,13 @@ def created(cluster: Cluster, client: sync.Client) -> Result:
     client.publish("orders.eu", b"17 lots")
     with client.work("audit", ">", start="first") as jobs:
         next(iter(jobs)).ack()
-    result = command(cluster, "log", "create", "quotes", "--topics", "quotes.>", "--max-age", "1h")
+    result = command(cluster, "log", "create", "quotes", "--topics", "quotes.>", "--max-age", "1h", "--yes")
     assert result.code == 0
     return result
 
 
 def test_a_new_log_has_its_own_seqs_retention_and_leader(cluster: Cluster, client: sync.Client, created: Result):
-    assert "get no messages of quotes: audit" in created.err and "tables and notifications stay in main" in created.err
+    assert "tables and notifications stay in main" in created.err
     with pytest.raises(WrongLog):
         client.ask("group_set", group="audit", filters=["quotes.>"])
     assert client.publish("quotes.new", b"1.08").log == "quotes"
@@ -98,6 +98,13 @@ def test_a_new_log_has_its_own_seqs_retention_and_leader(cluster: Cluster, clien
         return rows if len({row["leader"] for row in rows} - {None}) == 2 else []
 
     assert [(row["log"], row["max_age_s"]) for row in until(spread)] == [("main", None), ("quotes", 3600)]
+
+
+def test_taking_topics_from_a_group_needs_a_yes_but_repeating_a_creation_does_not(cluster: Cluster, client):
+    refused = command(cluster, "log", "create", "other", "--topics", "other.>")
+    assert refused.code == 2 and "would get no messages of other: audit" in refused.err
+    assert [route.name for route in client.logs()] == ["quotes"]
+    assert command(cluster, "log", "create", "quotes", "--topics", "quotes.>").code == 0
 
 
 def test_topics_that_have_messages_get_no_log_until_they_are_purged(cluster: Cluster, client: sync.Client):
@@ -149,7 +156,7 @@ def test_mqtt_clients_go_on_when_their_topics_get_a_log(cluster: Cluster, client
         device.publish("tele/a", "1", qos=1, retain=True)
         until(lambda: early)
         assert "add --purge" in command(cluster, "log", "create", "tele", "--topics", "tele.>").err
-        created = command(cluster, "log", "create", "tele", "--topics", "tele.>", "--purge")
+        created = command(cluster, "log", "create", "tele", "--topics", "tele.>", "--purge", "--yes")
         assert created.code == 0 and "get no messages of tele: audit\n" in created.err
         device.publish("tele/a", "2", qos=1).wait_for_publish(WITHIN_S)
         with mqtt_client(cluster, "late", "$share/late/tele/#") as (_, late):
@@ -228,7 +235,7 @@ def test_a_node_that_was_away_replaces_a_log_that_was_made_again(cluster: Cluste
     until(lambda: "n3" not in statuses(client, "quotes"))
     assert command(cluster, "log", "remove", "quotes", "--yes").code == 0
     until(lambda: not (cluster.directory / "n1" / "data" / "quotes").exists())
-    create = ("log", "create", "quotes", "--topics", "quotes.>")
+    create = ("log", "create", "quotes", "--topics", "quotes.>", "--yes")
     assert "n3 can't be reached" in command(cluster, *create).err
     assert command(cluster, *create, "--nodes", "n1").code == 0
     assert cluster.start().code == 0

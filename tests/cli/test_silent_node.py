@@ -73,7 +73,7 @@ group clear-missed desk
 dlq list desk
 dlq reasons desk
 dlq redrive desk
-dlq drop desk
+dlq drop desk --yes
 group remove desk --yes
 webhook add shop {url} --filter q.eur
 webhook test shop

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import json
 import logging
-import os
-import pty
 import secrets
 import shlex
-import subprocess
-import sys
 import urllib.error
 import urllib.request
 from datetime import UTC, datetime, timedelta
@@ -69,17 +65,6 @@ class Ways:
             told, _ = process.communicate(timeout=RUN_S_MAX)
         assert process.returncode == 0
         return told.strip()
-
-    def on_terminal(self, line, answer):
-        """The question of a command that gets ``answer``."""
-        keyboard, terminal = pty.openpty()
-        os.write(keyboard, answer.encode() + b"\n")
-        command = [sys.executable, "-m", "lanyinglog", *shlex.split(line), "--server", self.cluster.server]
-        try:
-            return subprocess.run(command, stdin=terminal, capture_output=True, text=True, timeout=RUN_S_MAX).stderr
-        finally:
-            os.close(keyboard)
-            os.close(terminal)
 
     def count(self, topic):
         self.client.table("any").page(linearizable=True)  # later reads include the writes of other clients
@@ -148,7 +133,7 @@ END_OPT_IN = [
         "js": "client.categories.set('NAME', { cap: '2/day' })",
     },
     {
-        "cli": "category remove NAME",
+        "cli": "category remove NAME --yes",
         "python": "client.push.remove_category('NAME')",
         "http": "DELETE push/categories/NAME",
         "js": "client.categories.remove('NAME')",
@@ -164,11 +149,17 @@ def test_the_end_of_an_opt_in_is_warned_of(ways, way, calls):
         assert ("never consented" in ways.call(way, calls)) == opt_in
 
 
+def test_removing_a_category_with_opt_in_needs_a_yes(ways):
+    ways.client.push.set_category(ways.name, opt_in=True)
+    assert ways.cli(f"category remove {ways.name}").endswith("Confirm with --yes")
+    assert ways.name in [category.name for category in ways.client.push.categories()]
+
+
 def test_strict_categories_only_put_off_the_end_of_an_opt_in(ways):
     ways.client.push.set_category(ways.name, opt_in=True)
     ways.client.push.set_strict_categories(True)
     try:
-        assert "once categories are not strict" in ways.cli(f"category remove {ways.name}")
+        assert "once categories are not strict" in ways.cli(f"category remove {ways.name} --yes")
     finally:
         ways.client.push.set_strict_categories(False)
 
@@ -271,7 +262,6 @@ def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
         ("cli", "webhook add NAME http://WEB/hook --filter orders.#", "a.*.>"),
         ("cli", "table set NAME --max-age 1d --yes", "has no rows"),
         ("cli", "audience add NAME anna,bob", "taken as one user"),
-        ("cli", "broadcast send shoppers --all", "is the title and not the audience"),
     ],
 )
 def test_a_call_that_would_not_do_what_it_seems_to_is_warned_of(ways, way, call, words):
@@ -279,6 +269,22 @@ def test_a_call_that_would_not_do_what_it_seems_to_is_warned_of(ways, way, call,
 
 
 # ------------------------------------------------------------------------------------------------------------ deleting
+def test_a_broadcast_to_all_whose_title_is_an_audience_needs_a_yes(ways):
+    before = len(ways.client.broadcasts.list())
+    assert ways.cli("broadcast send shoppers --all").endswith("Send it to all users? Confirm with --yes")
+    assert len(ways.client.broadcasts.list()) == before
+    assert "no users yet" in ways.cli("broadcast send shoppers --all --yes")  # there is no pusher, which would add them
+
+
+def test_replacing_members_by_mistyped_users_needs_a_yes(ways):
+    ways.client.audiences.add(ways.name, ["anna", "bob"])
+    replace = f"audience add {ways.name} anna,bob --replace"
+    assert f"refused: Remove 2 of the 2 members of {ways.name}?" in ways.cli(replace)
+    assert ways.client.audiences.info(ways.name).members == 2
+    ways.cli(f"{replace} --yes")
+    assert ways.client.audiences.info(ways.name).members == 1
+
+
 @pytest.mark.parametrize("way", ["http", JS])
 def test_deleting_an_audience_is_refused_if_it_names_users(ways, way):
     calls = {
@@ -318,8 +324,8 @@ def test_an_update_that_loses_data_is_warned_of_once(ways, call, words, left):
         assert getattr(table.get("tea"), "value", None) == left
 
 
-@pytest.mark.parametrize(("limit", "words"), [("--max-messages 30", "deletes about 7"), ("--max-age 1s", "1 second")])
-def test_a_limit_that_deletes_messages_is_asked_about_on_a_terminal(ways, limit, words):
+@pytest.mark.parametrize(("limit", "words"), [("--max-messages 30", "delete about 7"), ("--max-age 1s", "1 second")])
+def test_a_limit_that_deletes_messages_needs_a_yes(ways, limit, words):
     ways.client.ask("log_create", name=ways.name, filters=[ways.name])
     log = ways.client.log(ways.name)
     stored = log.publish_many(ways.name, ["order"] * 100)
@@ -328,20 +334,20 @@ def test_a_limit_that_deletes_messages_is_asked_about_on_a_terminal(ways, limit,
         with log.subscribe(ways.name, start=stored.last_seq + 1) as later:
             next(later)
     assert ways.cli(f"log set --log {ways.name} --max-age 30d") == ""
-    assert words in ways.on_terminal(f"log set --log {ways.name} {limit}", "n")
+    told = ways.cli(f"log set {ways.name} {limit}")
+    assert told.startswith("refused") and words in told and f"of the log {ways.name}" in told
+    assert "give one of them" in ways.cli(f"log set {ways.name} --log main {limit} --yes")
     assert (log.log_info()["max_messages"], log.log_info()["max_age_s"]) == (None, 30 * 86_400)
-    assert "permanently deletes" in ways.cli(f"log set --log {ways.name} {limit}")
+    assert ways.cli(f"log set {ways.name} {limit} --yes") == ""
     assert (log.log_info()["max_messages"], log.log_info()["max_age_s"]) != (None, 30 * 86_400)
 
 
-@pytest.mark.parametrize(
-    ("runs", "kept_s"),
-    [(["6m"], 360), (["6m --yes"], 360), (["6m --base-every 1m"], 360), (["1h"], 3_600)],
-)
-def test_an_archiver_warns_and_obeys_a_keep_that_may_be_meant_as_months(ways, runs, kept_s, tmp_path):
-    for options in runs:
-        done = run(*f"archive run {tmp_path} --once --keep {options} --server {ways.cluster.server}".split())
-        assert (done.code, "6 minutes" in done.err) == (0, options == "6m")
+@pytest.mark.parametrize(("options", "kept_s"), [("6m --yes", 360), ("6m --base-every 1m", 360), ("1h", 3_600)])
+def test_a_keep_that_may_be_meant_as_months_needs_a_yes(ways, options, kept_s, tmp_path):
+    archive = f"archive run {tmp_path} --once --server {ways.cluster.server} --keep"
+    refused = run(*f"{archive} 6m".split())
+    assert refused.code == 2 and "6 minutes" in refused.err and not any(tmp_path.iterdir())
+    assert run(*f"{archive} {options}".split()).code == 0
     report = ways.client.table("lanyinglog.archive").get(str(tmp_path), linearizable=True)
     assert json.loads(report.value)["schedule"]["keep_s"] == kept_s
 

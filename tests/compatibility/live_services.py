@@ -51,7 +51,7 @@ mqtt list
 mqtt remove sensor
 category set cli --cap 2/day --quiet 22:00-08:00 --zone Asia/Shanghai --opt-in
 category list
-category remove cli
+category remove cli --yes
 device add ben console phone-2
 device list anna
 user prefer ben --off news --consent offers --quiet 23:00-07:00 --zone Europe/Berlin

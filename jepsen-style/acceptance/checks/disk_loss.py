@@ -52,7 +52,7 @@ async def _run(cluster: Cluster, scale: Scale) -> dict[str, Any]:
 
 def _trim(cluster: Cluster, kept: int) -> None:
     """Removes the beginning of the log. The subscriber does not need it any more."""
-    run_cli("log", "set", "--max-messages", str(kept), "--server", cluster.server_list)
+    run_cli("log", "set", "--max-messages", str(kept), "--yes", "--server", cluster.server_list)
     deadline = time.monotonic() + 30
     while cluster.leader()["first_seq"] == 1:
         require(time.monotonic() < deadline, "nothing is trimmed")

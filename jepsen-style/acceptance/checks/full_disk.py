@@ -92,7 +92,7 @@ def _round(fills: int, *, limited: bool) -> dict[str, Any]:
     with running(started=False) as cluster, _small_disks(cluster):
         cluster.start()
         if limited:
-            run_cli("log", "set", "--max-bytes", f"{LOG_BYTES}B", "--server", cluster.server_list)
+            run_cli("log", "set", "--max-bytes", f"{LOG_BYTES}B", "--yes", "--server", cluster.server_list)
         load, back_s = trio.run(_cycles, cluster, fills)
         floods = sum(_TARGETS[number % len(_TARGETS)] != "follower" for number in range(fills))
         require(limited or load.refused_fills == floods, f"{load.refused_fills} of {floods} floods met a full disk")

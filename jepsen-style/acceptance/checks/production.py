@@ -105,7 +105,7 @@ def _remaining_problems(deployment: Deployment) -> list[str]:
 def _set_up_logs(deployment: Deployment) -> None:
     """The second log begins above its limit, so that retention is at work in a short run too."""
     name = LOGS[1]
-    deployment.run(f"log set --max-age {AGE}")
+    deployment.run(f"log set --max-age {AGE} --yes")
     deployment.run(f"log create {name} --topics {name}.> --max-age {AGE} --max-messages {MESSAGES_MAX}")
     for _ in range(30):
         deployment.client.publish_batch([(f"{name}.past", b"21.5")] * (MESSAGES_MAX // 20))

@@ -92,7 +92,7 @@ def _serving_again(cluster: Cluster, row: Row, count: int) -> float:
 
 def _snapshot(cluster: Cluster) -> float:
     """Seconds from the start of a node with an empty disk until it has the whole trimmed log."""
-    run_cli("log", "set", "--max-messages", str(LIMIT), "--server", cluster.server_list)
+    run_cli("log", "set", "--max-messages", str(LIMIT), "--yes", "--server", cluster.server_list)
     _wait(cluster, "the log is trimmed", _is_trimmed)
     wiped = cluster.followers()[0]
     cluster.kill(wiped)

@@ -42,7 +42,7 @@ def run(scale: Scale) -> dict[str, Any]:
     bound = scale.pick(256_000_000, 64_000_000)
     traffic = scale.pick(5_000_000_000, 500_000_000)
     with running() as cluster:
-        run_cli("log", "set", "--max-bytes", f"{bound}B", "--server", cluster.server_list)
+        run_cli("log", "set", "--max-bytes", f"{bound}B", "--yes", "--server", cluster.server_list)
         absent = cluster.followers()[0]
         cluster.kill(absent)
         _wait_counts_as_down(cluster, absent["node"])

@@ -77,7 +77,7 @@ def _keys(numbers: range) -> Iterable[str]:
 
 def _trim(cluster: Cluster, *, through: int) -> None:
     """Publishes until no node has the messages up to ``through``."""
-    run_cli("log", "set", "--max-messages", "1000", "--server", cluster.server_list)
+    run_cli("log", "set", "--max-messages", "1000", "--yes", "--server", cluster.server_list)
     deadline = time.monotonic() + TRIM_S_MAX
     with sync.connect(cluster.servers) as client:
         while min(row.get("first_seq") or 0 for row in cluster.rows()) <= through:

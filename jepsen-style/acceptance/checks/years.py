@@ -78,7 +78,7 @@ def run_shop(directory: str, is_quick: bool) -> None:
 
 
 def _use(deployment: Deployment, is_quick: bool) -> None:
-    deployment.run("log set --max-age 30d")
+    deployment.run("log set --max-age 30d --yes")
     deployment.run(f"log create {LOGS[1]} --topics {LOGS[1]}.> --max-age 30d")
     workloads = _LifelongWorkloads(deployment)
     with workloads.copying(), ExitStack() as stack:

@@ -67,7 +67,7 @@ def _begin(site: MixedInstallation) -> None:
         site.run(site.old, f"{line} --timeout 60")
     site.run(TODAY, "status --wait 60")
     site.stop(NODES[0])
-    [before] = site.run(TODAY, "log set --max-messages 1 --max-bytes 1048576 --timeout 60")
+    [before] = site.run(TODAY, "log set --max-messages 1 --max-bytes 1048576 --yes --timeout 60")
 
     def keeps_entries() -> object:
         site.run(TODAY, f"publish past {'x' * 50_000}")

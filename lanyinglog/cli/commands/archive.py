@@ -42,7 +42,6 @@ from lanyinglog.cli.options import (
 from lanyinglog.cli.recovery.backup_contents import finish_trim, replay
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import spelt_age
-from lanyinglog.cli.warnings import confirmation
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.archive_report import Schedule
 from lanyinglog.format.json_lines import utc_time
@@ -89,12 +88,10 @@ def _is_typed(name: str) -> bool:
 
 
 def _confirm_short_keep(keep: float | None, base_every: float) -> None:
-    """Asks for confirmation, or warns, if ``keep`` is below an hour and below ``base_every``. 6m is meant as months far
-    more often than as minutes.
-    """
+    """Asks if ``keep`` is below an hour and below ``base_every``. 6m is meant as months more often than as minutes."""
     if keep is not None and keep < min(base_every, 3_600):
-        concern = f"--keep is {spelt_age(math.ceil(keep))}, which deletes nearly all that precedes the newest base"
-        confirmation.confirm_or_warn(f"{concern}. Six months are 180d", form="auto")
+        kept = f"--keep is {spelt_age(math.ceil(keep))}; six months are 180d"
+        output.confirm(f"{kept}. Permanently delete nearly all that precedes the newest base of each archived log?")
 
 
 def _parse_keep(text: str) -> float:

@@ -11,7 +11,6 @@ import click
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings import confirmation
 from lanyinglog.cli.warnings.user_mistakes import mistakes_in_users
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX, UserList, parse_user_list
@@ -65,18 +64,21 @@ def _members(client: Client, name: str) -> Iterator[tuple[str, float | None]]:
 @_USERS
 @click.option("--score-column", metavar="TITLE", help="The column of --file that has scores, for broadcast send --top.")
 @click.option("--replace", is_flag=True, help="Also remove all members who are not given.")
-@click.option("--yes", is_flag=True, help="Replace even if most members go and --file may have been misread.")
+@click.option("--yes", is_flag=True, help="With --replace: remove members even if the users may have been misread.")
 @with_client()
 def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source: Any) -> None:
     """Add users to AUDIENCE, which this creates if need be. If it is interrupted, run it again."""
     listed = _listed(form=form, **source)
     if not (users := listed.users):
         raise ConfigError("give users, or --file")
-    for mistake in mistakes_in_users(source["users"]):
-        (confirmation.confirm_or_warn if replace and not yes else output.warn)(mistake, form=form)
-    if replace and listed.guess and not yes:
+    mistakes = list(mistakes_in_users(source["users"]))
+    for mistake in mistakes:
+        output.warn(mistake, form=form)
+    if replace and (mistakes or listed.guess) and not yes:
         stays = Counter(user in users for user, _ in _members(client, name))
         listed.check_replaces(stays.total(), stays[True])
+        if mistakes and stays[False]:
+            output.confirm(f"Remove {stays[False]:,} of the {stays.total():,} members of {name}?")
     count = client.audiences.add(name, users, replace=replace)
     scored = sum(score is not None for score in users.values())
     summary = f"{'set' if replace else 'added'} {count:,} users" + (f", {scored:,} with a score" if scored else "")

@@ -15,7 +15,6 @@ from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.notification_options import content_options, notification_fields
 from lanyinglog.cli.options import Command, Count, Seconds, parse_later_time
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings import confirmation
 from lanyinglog.cli.warnings.notification_mistakes import mistakes_in_content
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownAudience
 from lanyinglog.format.notifications import Notification
@@ -47,6 +46,13 @@ def _share(_ctx: click.Context, param: click.Parameter, text: str | None) -> flo
     return float(found[1]) / 100
 
 
+def _is_audience(client: Client, name: str) -> bool:
+    with suppress(BadRequest, Forbidden, UnknownAudience):
+        client.audiences.check_exists(name)
+        return True
+    return False
+
+
 @broadcast.command(cls=Command)
 @click.argument("audience", metavar="AUDIENCE", required=False)
 @click.argument("title", metavar="[TITLE]", required=False)
@@ -60,6 +66,7 @@ def _share(_ctx: click.Context, param: click.Parameter, text: str | None) -> flo
 @click.option("--top", metavar="N%", callback=_share, help="Wake only this share, by score or else by recent visits.")
 @click.option("--trial", type=Seconds(), metavar="DURATION", help="How long variants are tried. [1h]")
 @click.option("--once", metavar="NAME", help="Send nothing if the same broadcast was sent under this name.")
+@click.option("--yes", is_flag=True, help="With --all: do not ask about a title that is the name of an audience.")
 @with_client()
 def send(
     audience: str | None,
@@ -68,6 +75,7 @@ def send(
     at: str | None,
     titles: tuple[str, ...],
     templates: tuple[str, ...],
+    yes: bool,
     client: Client,
     form: str,
     **options: Any,
@@ -77,11 +85,8 @@ def send(
         raise ConfigError("--all takes no audience: its only argument is the title, in quotes if it has spaces")
     if is_to_all:
         title, send_it = audience, client.broadcasts.send_all
-        with suppress(BadRequest, Forbidden, UnknownAudience):  # a title is rarely the name of an audience
-            client.audiences.check_exists(title or "")
-            confirmation.confirm_or_warn(
-                f"with --all, {title!r} is the title and not the audience: all users get it", form=form
-            )
+        if not yes and _is_audience(client, title or ""):
+            output.confirm(f"With --all, {title!r} is the title and not the audience. Send it to all users?")
     elif audience is None:
         raise ConfigError("give an AUDIENCE, or --all to send to all users")
     else:

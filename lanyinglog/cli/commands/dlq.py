@@ -25,6 +25,7 @@ from lanyinglog.cli.terminal.units import counted
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.dead_letters import SEQS_AT_ONCE_MAX, LetterFilter, pattern_of, reason_in
 from lanyinglog.format.groups import DEAD_TIME, DEAD_TRACE
+from lanyinglog.format.routes import MAIN
 from lanyinglog.text.values import parse_time
 
 if TYPE_CHECKING:
@@ -251,15 +252,20 @@ def redrive(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client
 
 @dlq.command(cls=Command)
 @_selectors
+@click.option("--yes", is_flag=True, help="Do not ask before dropping all dead letters.")
 @of_group
-def drop(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client, form: str) -> None:
-    """Discard pending dead letters of GROUP: all, or those that the options select.
+def drop(name: str, wanted: LetterFilter, seqs: Sequence[int], yes: bool, client: Client, form: str) -> None:
+    """Discard pending dead letters of GROUP: those that the options select, or after a question all.
 
     They stay readable in their topic until retention removes them.
     """
     if wanted.has_conditions or seqs:
         _change_selection("drop", name, wanted, seqs, client, form)
         return
+    if not yes:
+        row = client.ask("group_info", group=name)
+        if row["letters"]:
+            output.confirm(f"Drop all dead letters of {name} ({row['letters']:,}) in the log {row.get('log', MAIN)}?")
     print_group(client.ask("letters_drop", group=name, first=None, last=None), form)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 import click
 
@@ -13,7 +14,10 @@ from lanyinglog.cli.options import Command
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.output import MISSED_NOTE
+from lanyinglog.cli.terminal.units import counted
+from lanyinglog.client.consumer.cursor import check_filters
 from lanyinglog.errors import ConfigError
+from lanyinglog.format.groups import check_group
 from lanyinglog.format.routes import MAIN
 from lanyinglog.text.values import parse_time
 
@@ -52,6 +56,7 @@ def info(name: str, client: Client, form: str) -> None:
 @click.option("--filter", "filters", multiple=True, metavar="FILTER", help="Replaces all filters. May be repeated.")
 @retry_options
 @click.option("--hold/--no-hold", default=None, help="Whether retention keeps its unfinished jobs and dead letters.")
+@click.option("--yes", is_flag=True, help="Do not ask before new filters discard unfinished jobs.")
 @of_group
 def set_options(
     name: str,
@@ -60,21 +65,35 @@ def set_options(
     max_deliver: int | None,
     backoff: str | None,
     hold: bool | None,
+    yes: bool,
     client: Client,
     form: str,
 ) -> None:
     """Change the options of GROUP. It keeps its progress and its workers.
 
-    New filters apply to all messages that the group has not read or finished yet. The last delay of --backoff repeats.
+    New filters apply to all messages that the group has not read or finished yet. If they no longer match some of its
+    unfinished jobs, it asks first, and those count as missed. The last delay of --backoff repeats.
     """
     if not filters and (ack_timeout, max_deliver, backoff, hold) == (None, None, None, None):
         raise ConfigError("nothing to change: give --filter, --ack-timeout, --max-deliver, --backoff or --hold")
     retries = retry_arguments(ack_timeout, max_deliver, backoff)
+    if filters and not yes:
+        _confirm_filters(client, name, filters)
     row = client.set_group(name, filter=list(filters) or None, hold=hold, **retries)
     print_group(row, form)
     if row.get("unasked_filters"):
         unasked = f"running workers now get {', '.join(row['unasked_filters'])}, which they did not ask for"
         output.warn(f"{unasked}: if they can't handle it, pause the group until you have replaced them", form=form)
+
+
+def _confirm_filters(client: Client, name: str, filters: Sequence[str]) -> None:
+    """Asks if the group ``name`` has unfinished jobs that ``filters`` do not match."""
+    plan = client.ask("group_set", group=check_group(name), filters=list(check_filters(filters)), dry_run=True)
+    if plan["discarded"]:
+        output.confirm(
+            f"--filter replaces all filters of {name}, which are {' '.join(plan['filters'])}."
+            f" Discard {counted(plan['discarded'], 'unfinished job')} in the log {plan.get('log', MAIN)}?"
+        )
 
 
 @group.command(cls=Command)
@@ -150,6 +169,7 @@ def remove(name: str, yes: bool, client: Client, form: str) -> None:
     """Delete GROUP and its acknowledgements. Its messages stay in the log."""
     row = client.ask("group_info", group=name)
     if not yes:
-        output.confirm(f"Remove group {name}, which has acknowledged {row['acked']} messages?")
+        backlog = f"up to {counted(row['behind'], 'unfinished job')} and {counted(row['letters'], 'dead letter')}"
+        output.confirm(f"Remove the group {name} from the log {row.get('log', MAIN)}, with {backlog}?")
     client.ask("group_remove", group=name)
     output.print_result({"group": name, "removed": True}, f"removed {name}", form=form)

@@ -426,7 +426,7 @@ def remove(name: str, client: Client, form: str) -> None:
 @with_client()
 def revoke(name: str, user: str | None, yes: bool, client: Client, form: str) -> None:
     """Revoke the tokens signed with KEY so far, and remove its logins. Tokens signed later are valid."""
-    if user is None and not yes and output.is_table(form) and (logins := _logins_of(client, name)):
+    if user is None and not yes and (logins := _logins_of(client, name)):
         output.confirm(f"Also remove all logins of {name} ({logins:,}), whose passwords can't be recovered?")
     row = client.ask("key_revoke", key=name, user=user)
     removed = f"; logins removed: {row['removed_logins']:,}" if row.get("removed_logins") else ""

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from typing import Any, cast
 
 import click
@@ -21,13 +20,13 @@ from lanyinglog.cli.terminal.units import (
     shown_size,
     spelt_age,
 )
-from lanyinglog.cli.warnings import confirmation, escaped_names
+from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.diagnostics.holds import advice_for_hold, why_held
 from lanyinglog.diagnostics.reports import LogReport
-from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError
+from lanyinglog.errors import BadTopic, ConfigError, LanyingError, Trimmed
 from lanyinglog.format.json_lines import utc_time
-from lanyinglog.format.routes import MAIN, Routes
+from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.text import values
 
 _COLUMNS = ("limit", "maximum", "current")
@@ -58,36 +57,50 @@ def _limit(name: str, what: str) -> Decorator[Any]:
 
 
 @log.command(name="set", cls=Command)
+@click.argument("name", metavar="[NAME]", required=False)
 @_limit("age", "message age, such as 7d; older messages are removed")
 @_limit("bytes", "log size, such as 256MB; the oldest messages are removed")
 @_limit("messages", "message count; the oldest messages are removed")
-@log_option("The log to change, or all its parts.  [main]")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@log_option("The same as NAME.")
+@click.option("--yes", is_flag=True, help="Do not ask before deleting stored messages.")
 @with_connect()
-def set_limits(connect: Connect, form: str, log: str | None, yes: bool, **limits: Any) -> None:
-    """Change retention limits on all nodes. Limits that you do not specify are unchanged.
+def set_limits(name: str | None, connect: Connect, form: str, log: str | None, yes: bool, **limits: Any) -> None:
+    """Change the retention limits of the log NAME, or of main. Limits that you do not specify are unchanged.
 
-    Messages beyond a limit are discarded immediately and permanently. On a terminal it asks first, and goes on if
-    nobody answers.
+    Messages beyond a limit are deleted permanently, as soon as no group holds them. If there are any, it asks first.
     """
+    if name is not None and log not in (None, name):
+        raise ConfigError(f"NAME is {name}, but --log is {log}: give one of them")
+    if name is not None:
+        log = name
     if not (changes := limits_in(limits)):
         raise ConfigError("nothing to change: give --max-age, --max-bytes, --max-messages or their --no- forms")
     with connect() as client:
-        names = names_of(client, log)
-        if not yes and (count := sum(_count_discarded(client.log(name), changes) for name in names)):
-            age = f", and keeps messages for {spelt_age(age_s)}" if (age_s := changes.get("age_s")) else ""
-            confirmation.confirm_or_warn(f"this permanently deletes about {counted(count, 'message')}{age}", form=form)
-        for name in names:
-            _print(client.log(name).set_retention(**changes), form)
+        parts = [client.log(part) for part in names_of(client, log)]
+        if not yes:
+            _confirm_limits(log or MAIN, parts, changes)
+        for part in parts:
+            _print(part.set_retention(**changes), form)
         warn_if_never_reached(client, changes.get("bytes"), form)
 
 
-def _count_discarded(client: Client, changes: Mapping[str, int | None]) -> int:
-    """About how many messages are beyond those of ``changes`` that tighten a limit."""
-    try:
-        info = client.log_info()
-    except Forbidden:  # the right to set limits does not include that to see them
-        return 0
+def _confirm_limits(log: str, parts: Sequence[Client], changes: Mapping[str, int | None]) -> None:
+    """Asks if ``changes`` put stored messages beyond a limit. Those that a group holds count, because they go later."""
+    infos = [part.log_info() for part in parts]
+    count = sum(_count_discarded(part, info, changes) for part, info in zip(parts, infos, strict=True))
+    if not count:
+        return
+    question = f"Permanently delete about {counted(count, 'message')} of the log {log}"
+    if age_s := changes.get("age_s"):
+        question += f", and keep messages for {spelt_age(age_s)}"
+    question += "?"
+    if any(info.get("held_for") for info in infos):
+        question += " Those that a group holds go when it has finished them."
+    output.confirm(question)
+
+
+def _count_discarded(client: Client, info: Mapping[str, Any], changes: Mapping[str, int | None]) -> int:
+    """About how many messages of the log of ``info`` are beyond those of ``changes`` that tighten a limit."""
     tighter = {name: limit for name, limit in changes.items() if limit and limit < (info[f"max_{name}"] or math.inf)}
     stored = kept = info["messages"]
     if "messages" in tighter:
@@ -95,12 +108,20 @@ def _count_discarded(client: Client, changes: Mapping[str, int | None]) -> int:
     if "bytes" in tighter and info["bytes"]:
         kept = min(kept, stored * tighter["bytes"] // info["bytes"])
     if "age_s" in tighter and stored:
-        since = values.as_datetime(max(0, time.time_ns() - tighter["age_s"] * 10**9))
-        newer_count = 0  # if it can't be read, all count: setting a limit may be the remedy
-        with suppress(LanyingError), client.subscribe(start=since) as newer:
-            newer_count = info["last_seq"] - newer.next_seq + 1  # its first message would omit those of "$" topics
-        kept = min(kept, newer_count)
+        kept = min(kept, _count_younger(client, info, tighter["age_s"]))
     return int(stored - max(0, kept))
+
+
+def _count_younger(client: Client, info: Mapping[str, Any], age_s: int) -> int:
+    """How many messages of the log of ``info`` are younger than ``age_s``, or 0 if it can't be read."""
+    since = values.as_datetime(max(0, time.time_ns() - age_s * 10**9))
+    try:
+        with client.subscribe(start=since) as younger:
+            return int(info["last_seq"] - younger.next_seq + 1)  # its first message would omit those of "$" topics
+    except Trimmed:  # retention has passed that time already
+        return int(info["messages"])
+    except LanyingError:  # setting a limit may be the remedy
+        return 0
 
 
 @log.command(cls=Command)
@@ -116,6 +137,7 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
     stats = client.topics(filter, limit=_PREVIEW_TOPICS_MAX)
     at_least = "at least " if len(stats) == _PREVIEW_TOPICS_MAX else ""
     what = f"{at_least}{counted(sum(stat.messages for stat in stats), 'message')} of {counted(len(stats), 'topic')}"
+    logs = Routes(client.logs()).logs_of([filter]) if stats else ()
     if not stats:
         output.note(f"lanyinglog: no topic with messages matches {filter}")
         try:
@@ -123,11 +145,10 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
         except BadTopic as error:  # scripts purge what may be gone already, and must not fail
             output.warn(error.message, form=form)
     elif not yes:
-        output.confirm(f"Permanently purge {what}?")
+        output.confirm(f"Permanently purge {what} from {in_words(logs)}?")
     info = client.purge(filter)
     if stats and output.is_table(form):
         output.note(f"purged {what}")
-    logs = Routes(client.logs()).logs_of([filter]) if stats else ()
     _print(info | {"erased_by": report_erasure(client, logs, form)}, form)
 
 

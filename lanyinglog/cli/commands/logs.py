@@ -48,12 +48,14 @@ _FAILURES_MAX = 2
 )
 @click.option("--purge", is_flag=True, help="Take topics that are in use, and delete their messages in main.")
 @click.option("--dry-run", is_flag=True, help="Check everything and show the plan, but create nothing.")
+@click.option("--yes", is_flag=True, help="Do not ask before taking topics from consumer groups of main.")
 @client_options(60.0, "How long to wait for the log to start.")
 def create(
     name: str,
     filters: tuple[str, ...],
     nodes: str | None,
     dry_run: bool,
+    yes: bool,
     servers: tuple[Address, ...],
     timeout_s: float,
     form: str,
@@ -63,15 +65,21 @@ def create(
 
     Clients find it by topic. Order, batches, transactions and groups hold within a log. The topics must have no
     messages yet, unless --purge deletes those. Neither the topics nor the number of parts can change later.
+    Groups of main get none of its messages, so it asks first if their filters match its topics.
     """
     arguments = {key: rest[key] for key in ("parts", "replicas", "port_offset", "purge")} | limits_in(rest)
     arguments |= {"nodes": nodes and [parse_node_id("--nodes", node.strip()) for node in nodes.split(",")]}
     for pattern in filter(_MQTT_WILDCARD.search, filters):
         output.warn(f"{pattern} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", form=form)
     with connect(servers, timeout_s=timeout_s, form=form) as client:
-        answer = client.ask("log_create", name=name, filters=list(filters), dry_run=dry_run, **arguments)
+        arguments |= {"name": name, "filters": list(filters)}
+        if not (dry_run or yes):
+            _confirm_taking_topics(client, name, arguments)
+        answer = client.ask("log_create", dry_run=dry_run, **arguments)
         names = [row["name"] for row in answer["logs"]]
         warn_if_never_reached(client, arguments.get("bytes"), form)
+        if dry_run and (groups := _without_webhooks(answer["groups"])):
+            output.note(f"these groups stay in main, and get no messages of {name}: {', '.join(groups)}")
         for remark in _remarks(name, answer["groups"]):
             output.note(remark)
         if dry_run:
@@ -85,11 +93,26 @@ def create(
     _print(rows, form)
 
 
+def _confirm_taking_topics(client: Client, name: str, arguments: Mapping[str, Any]) -> None:
+    """Asks if the new log would take topics from groups of ``main``. Repeating a creation takes none."""
+    if any(route.base_name == name for route in client.logs()):
+        return
+    plan = client.ask("log_create", dry_run=True, **arguments)
+    if groups := _without_webhooks(plan["groups"]):
+        output.confirm(
+            f"These groups stay in the log main, and would get no messages of {name}: {', '.join(groups)}."
+            f" Take {' '.join(arguments['filters'])} from them?"
+        )
+
+
+def _without_webhooks(groups: Sequence[str]) -> list[str]:
+    """Those of ``groups`` that stay in ``main``. A webhook follows its topics into other logs."""
+    return [group for group in groups if not group.startswith(GROUP_PREFIX)]
+
+
 def _remarks(name: str, split_groups: Sequence[str]) -> Iterator[str]:
     """Yields remarks on what the new log separates from ``main``. A webhook is a group too."""
     webhooks = [group.removeprefix(GROUP_PREFIX) for group in split_groups if group.startswith(GROUP_PREFIX)]
-    if groups := [group for group in split_groups if not group.startswith(GROUP_PREFIX)]:
-        yield f"these groups stay in main, and get no messages of {name}: {', '.join(groups)}"
     if webhooks:
         yield f"these webhooks go on, but get the messages of {name} in no order with others: {', '.join(webhooks)}"
     yield f"tables and notifications stay in main, so a batch or transaction with one can't have topics of {name}"

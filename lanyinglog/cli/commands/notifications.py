@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import re
-import sys
 from contextlib import suppress
 from typing import Any
 
@@ -15,7 +14,6 @@ from lanyinglog.cli.notification_options import USER, content_options, notificat
 from lanyinglog.cli.options import Command, Seconds
 from lanyinglog.cli.push_reads import catch_up
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings import confirmation
 from lanyinglog.cli.warnings.notification_mistakes import flaw_of_template, mistakes_in_content, unknown_providers
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownGroup
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
@@ -163,14 +161,8 @@ def list_categories(client: Client, form: str) -> None:
 @with_client()
 def remove_category(name: str, yes: bool, client: Client, form: str) -> None:
     """Remove the rules of the category NAME. It then has no cap and no quiet hours, and needs no opt-in."""
-    if (
-        not yes
-        and sys.stdin.isatty()
-        and any(known.name == name and known.opt_in for known in client.push.categories())
-    ):
-        confirmation.is_confirmed(
-            f"the category {name} is only for users who have consented, and that rule goes with it"
-        )
+    if not yes and any(known.name == name and known.opt_in for known in client.push.categories()):
+        output.confirm(f"The category {name} is only for users who have consented. Remove that rule with it?")
     if not client.push.remove_category(name):
         raise BadRequest(f"there is no category {name}: see {command('category list')}")
     output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)

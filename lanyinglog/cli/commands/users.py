@@ -118,7 +118,7 @@ def forget(user: str, yes: bool, client: Client, form: str) -> None:
     with suppress(Forbidden):  # the right to forget does not include the right to read
         if output.is_table(form) and not (client.push.devices(user) or client.push.inbox(user)):
             output.warn(f"{user!r} has no devices and no notifications: check the name", form=form)
-    if not yes and output.is_table(form):
+    if not yes:
         output.confirm(f"Delete the devices, preferences, inbox, login and memberships of {user!r}?")
     applied = client.push.forget(user, wait=_WAIT_S)
     # Without a pusher the rows are not deleted yet, and their time has not begun.

@@ -6,10 +6,8 @@ itself. A pipe is read line by line. A background process reads nothing, because
 
 from __future__ import annotations
 
-import fcntl
 import os
 import select
-import sys
 import termios
 import time
 import tty
@@ -71,31 +69,6 @@ def _is_ours() -> bool:
         return os.tcgetpgrp(STDIN) == os.getpgrp()
     except OSError:  # not the controlling terminal
         return False
-
-
-def is_in_background() -> bool:
-    """Whether the kernel would stop this process for reading its terminal."""
-    try:
-        return os.tcgetpgrp(STDIN) != os.getpgrp()
-    except OSError:  # not the controlling terminal
-        return False
-
-
-def typed_ahead_bytes() -> int | None:
-    """The size of the lines that wait at the terminal: 0 at the end of its input, and None if a read would wait."""
-    if not select.select([STDIN], [], [], 0)[0]:
-        return None
-    return int.from_bytes(fcntl.ioctl(STDIN, termios.FIONREAD, bytes(4)), sys.byteorder)
-
-
-def discard_unfinished_line() -> bool:
-    """Discards what was typed at the terminal without Enter. Returns whether there was anything."""
-    before = termios.tcgetattr(STDIN)
-    tty.setcbreak(STDIN, termios.TCSANOW)
-    try:
-        return bool(typed_ahead_bytes())
-    finally:
-        termios.tcsetattr(STDIN, termios.TCSAFLUSH, before)
 
 
 @contextmanager

@@ -11,8 +11,10 @@ extra escaping only on a terminal; a pipe receives the text unchanged.
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any, TextIO
@@ -175,10 +177,27 @@ def warn(message: str, *, form: str) -> None:
 
 
 def confirm(question: str) -> None:
-    """Asks ``question``, and aborts unless the answer is yes. Without a terminal: `ConfigError`."""
+    """Asks ``question`` on the terminal, waits, and aborts unless the answer is yes. Without a terminal: `ConfigError`.
+
+    A command that would destroy more than its arguments name calls this before it changes anything, unless it has
+    ``--yes``. The question says what would go, and from where.
+    """
     if not sys.stdin.isatty():
         raise ConfigError(f"{question} Confirm with --yes")
-    click.confirm(visible(question), abort=True, err=True)
+    _prompt(f"{visible(question)} [y/N]: ")
+    # Asking again would read on in a script that was pasted into the terminal, until some line says yes.
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise click.Abort
+
+
+def _prompt(text: str) -> None:
+    """Writes to the terminal whose answer is awaited. In a redirected standard error, nobody would see the question."""
+    if not sys.stderr.isatty():
+        with suppress(OSError):  # the terminal was opened only for reading
+            os.write(sys.stdin.fileno(), text.encode(sys.stdin.encoding, "replace"))
+            return
+    sys.stderr.write(text)
+    sys.stderr.flush()
 
 
 def command(subcommand: str, directory: Path, *arguments: object) -> str:
