@@ -210,6 +210,9 @@ class Subscribed(WireMessage):
     last_seq: int
     trimmed: bool | None = None
 
+    def header(self) -> dict[str, Any]:
+        return {"next_seq": self.next_seq, "last_seq": self.last_seq, **({"trimmed": True} if self.trimmed else {})}
+
 
 _ITEM = struct.Struct("<QQI")
 _ITEM_AND_COUNT = struct.Struct("<QQI12xI4x")  # with the header of the run that follows

@@ -105,7 +105,7 @@ def test_a_purge_says_when_the_data_is_erased_or_that_it_never_is(cluster: Clust
             None,
             "For a fixed time, set an age limit: lanyinglog log set --max-age 30d --log orders",
         ),
-        ({"max_age_s": 60, "held_bytes": 1, "held_by": "billing"}, None, "the group billing holds back retention"),
+        ({"max_age_s": 60, "held_bytes": 1, "held_by": "billing"}, None, "the group billing has unfinished jobs"),
         ({"max_age_s": 60, "problem": "entry 7 is damaged"}, None, "entry 7 is damaged"),
     ],
 )

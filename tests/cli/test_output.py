@@ -166,8 +166,8 @@ def test_a_certificate_before_the_verb_node_is_said_to_be_ignored(capsys: pytest
 def test_a_redrive_warns_of_the_dead_letters_that_it_has_left(cluster, capsys, monkeypatch, options, letters, warns):
     def ask(client, verb, **_):
         if verb == "group_info":
-            return {"letters": 4, "letter_seqs": [5, 4]}
-        return {"letters": letters, "letter_seqs": [7, letters]}
+            return {"letters": 4, "letter_seqs": [5, 4], "letters_missed": 0}
+        return {"letters": letters, "letter_seqs": [7, letters], "letters_missed": 0}
 
     monkeypatch.setattr(lanyinglog.sync.Client, "ask", ask)
     assert program.run(["dlq", "redrive", "billing", *options, "--format", "json", "--server", cluster.server]) == 0

@@ -430,6 +430,7 @@ def test_a_subscriber_that_has_seen_something_does_not_begin_again() -> None:
     cursor.subscribed(Subscribed(3, 5))
     cursor.pushed(push_of(2, 5, []))
     assert not cursor.restart_at_oldest()
-    assert Cursor(["a"], Start(Origin.TIME, 1)).restart_at_oldest()
+    assert Cursor(["a"], Start(Origin.LAST, 1)).restart_at_oldest()
+    assert not Cursor(["a"], Start(Origin.TIME, 1)).restart_at_oldest()
     assert not Cursor(["a"], Start(Origin.SEQ, 1)).restart_at_oldest()
     assert not Cursor(["a"], Start(Origin.NEW)).restart_at_oldest()

@@ -29,6 +29,7 @@ from support.waiting import until
 
 import lanyinglog.sync
 from lanyinglog.cli.local.ports import reserve_ports
+from lanyinglog.format.levels import HOLD_SINCE
 from lanyinglog.log.trimmer import load_base
 from lanyinglog.machine.parts import GROUPS_PART, PRODUCERS_PART
 from lanyinglog.store import layout
@@ -143,6 +144,10 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
     client = opened.client
     for key in opened.contents.get("keys", {}).values():
         key["cluster"] = opened.cluster  # a restored cluster has a new name
+    for log, recorded in {"main": opened.contents, **opened.contents.get("logs", {})}.items():
+        until(lambda log=log: client.log(log).log_info()["level"] >= HOLD_SINCE, what=f"{log} has its new level")
+        for name, group in recorded["groups"].items():
+            group["options"]["hold"] |= not name.startswith("push.")
     assert known_part(stored.contents(client, last_seq=opened.last_seq), opened.contents) == opened.contents
     newest = client.publish("after", b"the upgrade")
     assert newest.seq > opened.last_seq

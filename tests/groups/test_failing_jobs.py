@@ -99,7 +99,9 @@ async def test_a_failing_worker_gets_one_first_attempt_for_each_cooldown(mode, a
         found_after = len(bad.failed)
         await trio.sleep(4 * COOLDOWN_S)
         assert FAILED_JOBS <= found_after < 100, "its reports take a few round trips"
-        assert bad.failed[found_after:] == [400, 399, 398, 397]
+        probes = bad.failed[found_after:]
+        assert len(set(probes) - set(bad.failed[:found_after])) == len(probes) == 4
+        assert probes == sorted(probes) and probes[-1] < 200, "each is the oldest job that waits"
         bad.fails = lambda job: False
         await trio.sleep(COOLDOWN_S + 1)
         assert len(bad.done) > 100

@@ -118,7 +118,7 @@ async def test_a_sole_worker_starts_no_prefetched_job_of_a_removed_topic(mode, a
         await trio.sleep(5)
         group = await node.client.ask("group_info", group=GROUP)
     assert started == list(range(3, 22, 2))
-    assert (group["behind"], group["held"], group["missed"]) == (0, 0, 0)
+    assert (group["behind"], group["held"], group["missed"]) == (0, 0, 10)
 
 
 async def test_a_new_worker_prefetches_no_slow_job(autojump_clock):

@@ -122,7 +122,7 @@ async def test_next_seq_shows_what_retention_dropped() -> None:
         async with open_sessions(service) as at:
             client = await at.client()
             reader = await client.subscribe(start=start)
-            assert reader.subscribed == Subscribed(40, 240)
+            assert reader.subscribed == Subscribed(40, 240, trimmed=None if start is FIRST else True)
             assert reported(await reader.until(240)) == [each for each in everything(service) if each[0] >= 40]
 
 

@@ -24,7 +24,7 @@ from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.diagnostics.holds import advice_for_hold, why_held
 from lanyinglog.diagnostics.reports import LogReport
-from lanyinglog.errors import BadTopic, ConfigError, LanyingError, Trimmed
+from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, Trimmed
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.text import values
@@ -86,7 +86,11 @@ def set_limits(name: str | None, connect: Connect, form: str, log: str | None, y
 
 def _confirm_limits(log: str, parts: Sequence[Client], changes: Mapping[str, int | None]) -> None:
     """Asks if ``changes`` put stored messages beyond a limit. Those that a group holds count, because they go later."""
-    infos = [part.log_info() for part in parts]
+    try:
+        infos = [part.log_info() for part in parts]
+    except Forbidden:  # the right to set limits does not include that to see them
+        output.confirm(f"Permanently delete the messages of the log {log} that are beyond the new limits?")
+        return
     count = sum(_count_discarded(part, info, changes) for part, info in zip(parts, infos, strict=True))
     if not count:
         return

@@ -66,6 +66,8 @@ export interface WorkOptions extends GroupOptions {
   start?: StartOption
   /** The most messages that this worker holds at a time, including prefetched ones. */
   credit?: number
+  /** Whether a group that this worker creates holds back retention. The default is true for a backend. */
+  hold?: boolean
   /** Seconds without a leader after which the worker fails. In a browser the default is no limit. */
   timeout?: number
 }

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 9909dbafb7e6b575 */
+/* lanyinglog, Apache-2.0, sources 429a0ad7fb812da4 */
 
 "use strict";
 var __defProp = Object.defineProperty;
