@@ -141,7 +141,9 @@ class GroupAdmin:
             return {**self._describe_in_full(term, group), **effects}
         # Failed jobs are counted at their retry. The count comes first, so an election can only make it too high.
         if unread:
-            await term.commit_settlements([Settlement(group, self._known(group).revision, RangeSet(), missed=unread)])
+            # Seq 0 is always done. A node of 0.10.0 stores the counts only of a settlement that has a range.
+            done = RangeSet([(0, 1)])
+            await term.commit_settlements([Settlement(group, self._known(group).revision, done, missed=unread)])
         return {**await self._change("set", group, changes), **effects}
 
     async def _jobs_outside(self, group: Group, filters: Sequence[str]) -> tuple[int, int]:

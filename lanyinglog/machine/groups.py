@@ -473,6 +473,7 @@ class Groups:
                 self._changed.add(_key(settlement.group, seq))
             group.acked += settlement.acked
             group.missed += settlement.missed
+            self._changed.add(settlement.group.encode())
 
     def _settle(self, name: str, group: Group, start: int, stop: int) -> None:
         self._changed.update(_key(name, seq) for seq in group.settle(start, stop))

@@ -62,6 +62,15 @@ def test_a_group_of_a_checkpoint_has_its_mode(mode: Mode) -> None:
     assert Group.of_row(group.row()).settings.mode is mode
 
 
+def test_a_settlement_that_only_counts_reaches_the_checkpoint() -> None:
+    """Otherwise the count would depend on when a node has restarted."""
+    log = Log()
+    groups = log.machine.groups
+    groups.take_changes()
+    log.give(KIND_SETTLEMENT, encode_settlements([Settlement("g", log.group.revision, RangeSet(), missed=3)]))
+    assert Group.of_row(groups.take_changes()[b"g"]).missed == 3
+
+
 def test_a_group_with_more_gaps_than_were_planned_can_be_loaded_again() -> None:
     """Each dead letter can leave a gap, and nothing limits them. At 32,769 gaps no node could start any more."""
     group = Group(GroupSettings(("orders.>",)), 1, RangeSet((seq, seq + 1) for seq in range(1, 500_000, 2)))
