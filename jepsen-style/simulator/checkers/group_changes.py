@@ -1,11 +1,12 @@
 """Checks a consumer group that an operator changes and moves, and the cancellation of delayed messages.
 
-A message is *owed* if it lies at or after the position of the last seek, and has matched the group's filters ever since
-it was stored or that seek. A job belongs to the last seek before the revision in which its worker received it.
+A message is *owed* if the last seek has left it open, and it has matched the group's filters ever since it was stored
+or that seek. A job belongs to the last seek before the revision in which its worker received it.
 
 | rule | meaning |
 |---|---|
 | a seek makes due | an owed message is settled only by a job that belongs to the last seek, or as a dead letter |
+| a seek back finishes no job | what was owed before it is still open, unless a worker has processed it |
 | exactly once per seek | no result comes from a job of an earlier seek, and a message has at most one for each seek |
 | progress is kept | only a seek opens a settled message |
 | a cancellation has one outcome | a message is published if and only if its cancellation says so |
@@ -15,10 +16,12 @@ from __future__ import annotations
 
 from bisect import bisect_right
 
+from lanyinglog.format import codec
 from lanyinglog.format.batch import Message
 from lanyinglog.format.delayed import CancelOutcome
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.topics import matcher
+from lanyinglog.machine.commands import KIND_GROUP, parse_entry
 from lanyinglog.machine.groups import Group
 from lanyinglog.machine.state_machine import StateMachine
 from simulator.checkers.committed_log import CommittedLog, SentBatch
@@ -42,6 +45,7 @@ class GroupChangeChecker:
         self._topics: dict[int, str] = {}  # by seq
         self._owed: set[int] = set()
         self._settled: set[int] = set()  # these were owed
+        self._passed: set[int] = set()  # these were owed, and the entry of a seek back has settled them
         self._processed: set[tuple[int, int]] = set()  # seek and seq
         self._results: set[tuple[int, int]] = set()
         self._cancelled: set[bytes] = set()
@@ -75,6 +79,8 @@ class GroupChangeChecker:
         if group.seek_id != self._seek_id:  # a seek, or the group's creation
             self._seek_id, self._settled = group.seek_id, set()
             self._seeks.append(index)
+            if _seeks_only_back(command):
+                self._passed = {seq for seq in self._owed if not group.is_open(seq)}
             self._owed = {seq for seq in self._topics if group.is_open(seq)}
         matches = matcher(self._filters)
         self._owed = {seq for seq in self._owed if matches(self._topics[seq])}
@@ -104,6 +110,10 @@ class GroupChangeChecker:
     def _check_settled(self) -> None:
         if (group := self.state) is None:
             return
+        while self._passed:
+            seq = self._passed.pop()
+            if not any((seek, seq) in self._processed for seek in self._seeks[-2:]):
+                self._violated("a seek back finishes no job", f"message {seq} is settled, but nobody has processed it")
         self._owed = {seq for seq in self._owed if seq >= self._committed_log.first_seq}
         for seq in [seq for seq in self._owed if not group.is_open(seq)]:
             if (self._seeks[-1], seq) not in self._processed:
@@ -128,3 +138,9 @@ class GroupChangeChecker:
         """Whether the group has settled all that is owed."""
         self._check_settled()
         return not self._owed
+
+
+def _seeks_only_back(command: bytes) -> bool:
+    """Whether the entry ``command`` has a seek back, and no seek forward."""
+    verbs = {codec.unpack(body)[0] for kind, body, _ in parse_entry(command).commands if kind == KIND_GROUP}
+    return "seek_back" in verbs and "seek" not in verbs

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from lanyinglog.format.ranges import RangeSet
@@ -14,21 +15,29 @@ from lanyinglog.machine.state_part import ApplyContext
 from simulator.defects import Change, Crash, defect
 
 
-def _after(verb: str, **values: Any) -> Change:
-    """Makes the command ``verb`` leave its group with the fields ``values``, which are functions of the group."""
-    original = groups._CHANGES[verb]
+def _after(*verbs: str, **values: Any) -> Change:
+    """Makes the commands ``verbs`` leave their group with the fields ``values``, which are functions of the group."""
+    originals = groups._CHANGES
 
-    def change(self: Groups, name: str, at: ApplyContext, *arguments: Any) -> None:
-        original(self, name, at, *arguments)
+    def change(verb: str, self: Groups, name: str, at: ApplyContext, *arguments: Any) -> None:
+        originals[verb](self, name, at, *arguments)
         group = self.table[name]
         self.table[name] = replace(group, **{field: make(group) for field, make in values.items()})
 
-    return groups, "_CHANGES", {**groups._CHANGES, verb: change}
+    return groups, "_CHANGES", {**originals, **{verb: partial(change, verb) for verb in verbs}}
 
 
 @defect("workers keep the jobs that they received before a seek", caught_by=["exactly once per seek"])
 def claims_survive_a_seek() -> Sequence[Change]:
-    return [_after("seek", sought_at=lambda group: 0)]
+    return [_after("seek", "seek_back", sought_at=lambda group: 0)]
+
+
+@defect("a seek back finishes all earlier jobs", caught_by=["a seek back finishes no job"])
+def seek_back_finishes_jobs() -> Sequence[Change]:
+    def seek_back(self: Groups, name: str, at: ApplyContext, start: int, id: int, redriven: Sequence[int]) -> None:
+        self._seek(name, at, start, id)
+
+    return [(groups, "_CHANGES", {**groups._CHANGES, "seek_back": seek_back})]
 
 
 @defect("a change of a group's options resets its progress", caught_by=["progress is kept"])
