@@ -19,6 +19,7 @@ from simulator.defects import (  # noqa: F401  # they register themselves
     edges,
     eras,
     group_changes,
+    holds,
     log,
     logs,
     loop,

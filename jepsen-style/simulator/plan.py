@@ -163,6 +163,8 @@ class Plan:
     """Whether the workers have slots, and jobs of mixed length (`make_jobs_plan`)."""
     sole_worker: bool = False
     """Whether the group has one worker, whose order is checked (`make_order_plan`)."""
+    hold: bool = False
+    """Whether workers stay away, and dead letters wait, under a tight limit of retention (`make_hold_plan`)."""
     conditions: bool = False
     """Whether writers race with conditions (`add_conditions`)."""
     slow_conditions: bool = False
@@ -206,6 +208,7 @@ class Plan:
         where += ", with rows that expire" if self.expiry else ""
         where += ", with increments" if self.stock else ""
         where += ", with jobs of mixed length" if self.jobs else ""
+        where += ", with workers that stay away" if self.hold else ""
         where += ", with conditions" if self.conditions else ""
         where += f", zones {self.zones}" if self.zones else ""
         return (
@@ -356,6 +359,17 @@ def make_order_plan(seed: int, rng: random.Random) -> Plan:
     return replace(make_jobs_plan(seed, rng), sole_worker=True, faults_s=12)
 
 
+def make_hold_plan(seed: int, rng: random.Random) -> Plan:
+    """A plan with the usual faults and a tight limit, in which groups hold back retention. Half are upgrades."""
+    plan = _plan_on_trio(seed, rng, election_timeouts_s=(1.0,))
+    plan = replace(plan, hold=True, producers=1, subscribers=0, batches=20, pause_between_batches_s=0.6, faults_s=12)
+    plan.timing = ElectionTiming(heartbeat_s=0.25, election_timeout_s=1.0)
+    plan.keep_messages, plan.keep_age_s = rng.choice((1, 5, 20)), None
+    plan.upgrades = rng.random() < 0.5
+    plan.rates.pop("clock_jump", None)  # failed jobs would wait for hours
+    return plan
+
+
 def make_operator_plan(seed: int, rng: random.Random) -> Plan:
     """A plan for `OperatorRun`, which has its own faults and clients. Short appends let crashes split a catch-up."""
     plan = Plan(seed, operator=True, spare_nodes=2, producers=1, subscribers=0, steps_per_message=rng.random() < 0.5)
@@ -409,6 +423,7 @@ EXTRA_RUNS = {
     "stock": ExtraRun("with increments", make_stock_plan, 19, 7),
     "slots": ExtraRun("with jobs of mixed length", make_jobs_plan, 29, 13),
     "order": ExtraRun("with a sole worker", make_order_plan, 31, 21),
+    "hold": ExtraRun("with workers that stay away", make_hold_plan, 17, 12),
     "distant": ExtraRun("between distant nodes", make_distant_plan, 9, 7),
     "operator": ExtraRun("with an operator's mistake", make_operator_plan, 10, 4),
 }

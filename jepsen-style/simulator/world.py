@@ -51,6 +51,7 @@ from simulator.nemesis.edge_faults import EdgeFaults
 from simulator.nemesis.faults import Nemesis
 from simulator.nemesis.index_faults import IndexFaults
 from simulator.nemesis.membership import MemberChanges
+from simulator.nemesis.rolling_upgrade import RollingUpgrade
 from simulator.operator_run import OperatorRun
 from simulator.plan import EXTRA_RUNS, Plan, add_conditions, make_plan
 from simulator.workloads import (
@@ -138,6 +139,8 @@ class World:
             self._mqtt.start()
         if self._logs is not None:
             self._logs.start()
+        if self.env.plan.hold and self.env.plan.upgrades:
+            RollingUpgrade(self.cluster).begin()
         if self._visitors is not None:
             self._visitors.start()
             self._edge_faults.begin()
@@ -151,6 +154,8 @@ class World:
         self._finish_clients(liveness)
         if self._mqtt is not None:
             self._finish_mqtt(self._mqtt, liveness)
+        if self.env.plan.hold:
+            self._finish_retention(liveness)
         self._stage_scenarios(liveness)
         self._check_convergence(liveness)
         if self._logs is not None:
@@ -188,6 +193,13 @@ class World:
             liveness.within("each node sends the retained messages", lambda: all(one.is_done for one in audits))
         except Violation as violation:
             raise Violation(violation.rule, "; ".join([violation.detail, *mqtt.describe()]), *violation.about) from None
+
+    def _finish_retention(self, liveness: LivenessChecker) -> None:
+        holds = self.clients.applications.holds
+        try:
+            liveness.within("the log is within its limit", lambda: holds.is_within_limit)
+        except Violation as violation:
+            raise Violation("retention goes on", f"{holds.describe()}; {violation.detail}") from None
 
     def _finish_logs(self, operator: LogOperator, liveness: LivenessChecker) -> None:
         try:
@@ -250,6 +262,7 @@ _KINDS = {
     "expiry": "with rows that expire",
     "stock": "with increments",
     "jobs": "with jobs of mixed length",
+    "hold": "with workers that stay away",
     "conditions": "with conditions",
     "operator": "with an operator's mistake",
     "zones": "in zones",

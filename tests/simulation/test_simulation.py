@@ -40,6 +40,10 @@ TESTED_DEFECTS = [
     "edges_serve_without_feed",
     "expiry_ignores_new_writes",
     "fires_twice",
+    "hold_ignores_jobs",
+    "hold_ignores_letters",
+    "hold_never_ends",
+    "hold_skips_a_job",
     "late_cancel_succeeds",
     "leader_counts_itself_early",
     "leads_without_disk",
@@ -182,6 +186,12 @@ def test_a_run_with_edges_or_logs_passes_and_is_deterministic(run: str, event: s
     first, second = (simulate(1, digest=True, only=run) for _ in range(2))
     assert first.violation is None
     assert first.faults[event] and first.digest == second.digest
+
+
+def test_an_upgrade_with_workers_that_stay_away_passes_and_is_deterministic() -> None:
+    first, second = (simulate(4, digest=True, only="hold", conditions=False) for _ in range(2))
+    assert first.violation is None and first.digest == second.digest
+    assert first.faults.keys() >= {"upgrade", "hold adopted", "worker away", "dead letters redriven", "trim"}
 
 
 def test_a_run_with_conditions_and_transactions_passes_and_is_deterministic() -> None:

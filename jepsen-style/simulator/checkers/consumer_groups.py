@@ -16,7 +16,7 @@ happens to checkpoints or leaders.
 | credit | a worker holds no more messages than it asked for |
 | no head-of-line blocking | after healing, all other keys finish while a worker holds a message of one key |
 | not early | a delayed message is not published before its time |
-| nothing is lost | at the end, each message was acked, has a result or a dead letter, or was trimmed |
+| nothing is lost | at the end, each message was acked, has a result or a dead letter, or was trimmed (see `holds`) |
 """
 
 from __future__ import annotations
@@ -139,6 +139,10 @@ class GroupChecker:
     def is_open(self, seq: int) -> bool:
         """Whether the newest state still wants message ``seq``, and the log has it."""
         return seq >= self._committed_log.first_seq and (self.state is None or self.state.is_open(seq))
+
+    def is_finished(self, seq: int) -> bool:
+        """Whether a worker has acknowledged message ``seq``, or the log has its result."""
+        return seq in self._ended or seq in self._results
 
     def _ordering_key(self, seq: int, key: bytes | None) -> object:
         if self.mode is Mode.EXCLUSIVE:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from simulator.checkers.consumer_groups import DeliveryChecker
 from simulator.checkers.group_changes import GroupChangeChecker
+from simulator.checkers.holds import HoldChecker
 from simulator.checkers.stock import StockChecker
 from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
 from simulator.plan import CONDITIONAL_WRITERS
-from simulator.workloads import group_changes, http_clients, mixed_jobs, sole_worker
+from simulator.workloads import absent_workers, group_changes, http_clients, mixed_jobs, sole_worker
 from simulator.workloads.application import Application
 from simulator.workloads.conditional_client import ConditionalClient
 from simulator.workloads.conditional_writers import ConditionalWriter, Races
@@ -42,6 +43,13 @@ class Applications:
         if checker.groups:
             cluster.committed_log.observers.append(checker)
             self.all.append(DelayedPublisher(cluster, nemesis, "later", checker))
+        self.holds = HoldChecker(cluster.env, cluster.committed_log)
+        for group in checker.groups:
+            self.holds.watch(group.name, group.filters, group.is_finished)
+        if cluster.env.plan.hold:
+            self.all += absent_workers.make_applications(cluster, nemesis, self.holds)
+        if checker.groups or cluster.env.plan.hold:
+            cluster.committed_log.observers.append(self.holds)
         self._changes: GroupChangeChecker | None = None
         if cluster.env.plan.group_changes:
             self._changes = GroupChangeChecker(cluster.env, cluster.committed_log)
@@ -73,6 +81,8 @@ class Applications:
     def are_done(self) -> bool:
         """Whether all groups have settled everything, and all delayed messages are published."""
         if self._changes is not None and not self._changes.is_done:
+            return False
+        if self._env.plan.hold and not self.holds.is_done:
             return False
         return self.checker.is_done and all(application.is_idle for application in self.all)
 
