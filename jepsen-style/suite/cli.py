@@ -95,6 +95,8 @@ def _complete(options: argparse.Namespace) -> None:
         _parser().error(f"the fault {name} needs {needs}")
     if workloads.PUSH in options.workload and options.logs:
         _parser().error("the workload push needs a run without --logs")
+    if workloads.BACKLOG in options.workload and (len(options.workload) > 1 or options.logs):
+        _parser().error("the workload backlog needs a run without other workloads and without --logs")
 
 
 def _usual_workloads(options: argparse.Namespace) -> tuple[str, ...]:
@@ -209,7 +211,7 @@ def _parser() -> argparse.ArgumentParser:
         "--workload",
         type=_names(workloads.ALL_NAMES),
         metavar="A,B",
-        help="only these workloads (all but push, rooms, mqtt and mqtt_once)",
+        help="only these workloads (all but push, rooms, backlog, mqtt and mqtt_once)",
     )
     schedule = parser.add_mutually_exclusive_group().add_argument
     schedule("--scenario", choices=sorted(SCENARIOS), metavar="NAME", help="a script instead of random faults")

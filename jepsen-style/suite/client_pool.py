@@ -21,7 +21,7 @@ from suite.settings import Settings
 
 SPREADING = ("atomic", "mixed")
 """The workloads whose lanes spread their messages over topics."""
-GROUPED = {"queue": QUEUE, "pipeline": PIPELINE, "keyed": KEYED, "bank": ORDERS}
+GROUPED = {"queue": QUEUE, "pipeline": PIPELINE, "keyed": KEYED, "bank": ORDERS, workloads.BACKLOG: QUEUE}
 """The workloads whose messages are for groups."""
 FIRST_LANES = GROUPED | {name: MQTT_LANES[qos] for name, qos in workloads.MQTT.items()}
 FIRST_LANES[workloads.PUSH] = 10_000  # below the lanes that have topics of their own
@@ -71,7 +71,7 @@ class ClientPool:
                 "epoch_ns": epoch_ns,
                 "seconds": settings.seconds,
                 "workers": lanes,
-                "final_reads": part == "readers",
+                "final_reads": part == "readers" and not settings.is_trimmed,
                 "pauses": part in CONSUMER_PROCESSES,
                 "defect": settings.defect,
                 "suite_pid": os.getpid(),

@@ -65,7 +65,7 @@ def _simulated(name: str) -> Callable[[], Sequence[Change]]:
     def changes() -> Sequence[Change]:
         from simulator.defects import DEFECTS as simulated
 
-        for module in ("raft", "log", "access", "edges", "conditional_writes"):
+        for module in ("raft", "log", "access", "edges", "conditional_writes", "holds"):
             importlib.import_module(f"simulator.defects.{module}")
         return simulated[name].changes()
 
@@ -501,6 +501,20 @@ DEFECTS: dict[str, Defect] = {
         _groups_stand_still,
         workloads=("pipeline",),
         caught_by=["no-recovery"],
+    ),
+    "jobs-not-held": Defect(
+        "retention does not wait for unfinished jobs",
+        (),
+        _simulated("hold_ignores_jobs"),
+        workloads=("backlog",),
+        caught_by=["job-lost"],
+    ),
+    "letters-not-held": Defect(
+        "retention does not wait for pending dead letters",
+        (),
+        _simulated("hold_ignores_letters"),
+        workloads=("backlog",),
+        caught_by=["job-lost"],
     ),
     "shows-proposals": Defect(
         "readers at a leader see messages that are not committed yet",

@@ -111,12 +111,12 @@ class DataFile:
     def __init__(self, node: str, directory: Path, *, cluster: str) -> None:
         self.node = node
         self._store = LmdbStore.open(directory, node=node, cluster=cluster, log=directory.name, create=False)
-        self.last = self._store.bounds()[1]
+        self.first, self.last = self._store.bounds()
         self.applied = self._store.applied()
 
-    def pairs(self, last: int) -> Iterator[tuple[Entry, EntryRecord]]:
-        """Entries 1 to ``last`` (at most `applied`) with their records; `CorruptEntry` at a damaged one."""
-        index = 1
+    def pairs(self, first: int, last: int) -> Iterator[tuple[Entry, EntryRecord]]:
+        """Entries ``first`` to ``last`` (at most `applied`) with their records; `CorruptEntry` at a damaged one."""
+        index = first
         while index <= last:
             entries = self._store.entries(index, last, bytes_max=READ_BYTES)
             yield from zip(entries, self._store.records(index, entries[-1].index), strict=True)
@@ -149,10 +149,12 @@ def read(directories: Mapping[str, Path], *, cluster: str) -> tuple[FinalLog, li
 
 
 def build(data_file: DataFile, differences: list[Difference]) -> FinalLog:
-    """The messages of a node's log, up to the first entry that can't be read."""
+    """The messages of a node's log, up to the first entry that can't be read. Trimmed ones have no id."""
     final_log = FinalLog()
     try:
-        for entry, record in data_file.pairs(data_file.applied):
+        for entry, record in data_file.pairs(data_file.first, data_file.applied):
+            if entry.index == data_file.first:
+                final_log = final_log_of([(-1, 0)] * (record.first_seq - 1))
             final_log.entries += 1
             final_log.terms = max(final_log.terms, entry.term)
             for _, first_seq, timestamp, _, start, stop in locate_runs(entry.command, record):
@@ -164,11 +166,11 @@ def build(data_file: DataFile, differences: list[Difference]) -> FinalLog:
 
 
 def compare(reference: DataFile, other: DataFile) -> list[Difference]:
-    """The differences between two nodes, up to the last entry that both have applied."""
+    """The differences between two nodes, in the entries that both have kept and applied."""
     found: list[Difference] = []
-    both = min(reference.applied, other.applied)
+    both = max(reference.first, other.first), min(reference.applied, other.applied)
     try:
-        for (entry, record), (entry2, record2) in zip(reference.pairs(both), other.pairs(both), strict=True):
+        for (entry, record), (entry2, record2) in zip(reference.pairs(*both), other.pairs(*both), strict=True):
             description = difference(entry, entry2) or (
                 None if record == record2 else f"applying it gave {record2}, there {record}"
             )

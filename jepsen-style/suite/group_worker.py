@@ -107,9 +107,11 @@ class GroupWorker:
             self.session.record_job(line)
 
 
-async def serve(session: Session, group: str, handle: Handle) -> None:
-    """Runs one worker of ``group`` after the other, until the run stops."""
+async def serve(session: Session, group: str, handle: Handle, away_s: tuple[float, float] | None = None) -> None:
+    """Runs one worker of ``group`` after the other, until the run stops. ``away_s`` bounds a pause before each."""
     while not session.stopping:
+        if away_s is not None:
+            await session.sleep(session.rng.uniform(*away_s))
         try:
             async with lanyinglog.connect(list(session.servers.values()), timeout=OPERATION_S_MAX) as client:
                 await _live(session, client, group, handle)
@@ -117,7 +119,8 @@ async def serve(session: Session, group: str, handle: Handle) -> None:
             await session.sleep(ASK_S)
 
 
-def _join(client: lanyinglog.Client, group: str, credit: int) -> Jobs:
+def join(client: lanyinglog.Client, group: str, credit: int) -> Jobs:
+    """Joins ``group`` with the options that all its workers name."""
     topic, mode = GROUPS[group]
     return client.work(group, topic, mode=mode, credit=credit, ack_timeout=ACK_TIMEOUT_S, max_deliver=MAX_DELIVER)
 
@@ -125,7 +128,7 @@ def _join(client: lanyinglog.Client, group: str, credit: int) -> Jobs:
 async def _live(session: Session, client: lanyinglog.Client, group: str, handle: Handle) -> None:
     dies = session.rng.random() < DIES
     with trio.CancelScope() as life:
-        async with _join(client, group, session.rng.choice((3, 30, 300))) as jobs:
+        async with join(client, group, session.rng.choice((3, 30, 300))) as jobs:
             worker = GroupWorker(session, client, group, jobs)
             try:
                 async with trio.open_nursery() as tasks:
@@ -145,7 +148,7 @@ async def drain(session: Session, group: str, handle: Handle) -> None:
     """Works until ``group`` has nothing left to do."""
     async with (
         lanyinglog.connect(session.server_list(), timeout=OPERATION_S_MAX) as client,
-        _join(client, group, 300) as jobs,
+        join(client, group, 300) as jobs,
     ):
         worker = GroupWorker(session, client, group, jobs)
         try:

@@ -24,7 +24,7 @@ import psutil
 
 from suite import faults, liveness, scenarios, schedule, workloads
 from suite.availability import Availability
-from suite.checkers import check, rooms, rows
+from suite.checkers import check, consumer_groups, rooms, rows
 from suite.checkers.findings import Finding, Findings
 from suite.checkers.node_logs import check_child_exits, check_stalls
 from suite.client_pool import ClientPool
@@ -395,7 +395,10 @@ class Run:
             else:
                 description = f"{one.node}: entry {one.index}, compared with {one.other}: {one.description}"
                 findings.add("replica-divergence", description)
-        check(history, final_log, findings)
+        if self._settings.is_trimmed:
+            consumer_groups.check_backlog(history, findings)
+        else:
+            check(history, final_log, findings)
         if self._outcome.problems:
             findings.drop("phantom")  # a worker that ended early may have sent messages that the history lacks
         return final_log

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from suite.workloads import BACKLOG
+
 
 @dataclass(frozen=True, slots=True)
 class Settings:
@@ -28,3 +30,8 @@ class Settings:
     least ``seconds``."""
     replay: str = ""
     """The command that repeats this run."""
+
+    @property
+    def is_trimmed(self) -> bool:
+        """Whether the log has a retention limit, so that it lacks most messages in the end."""
+        return BACKLOG in self.workloads

@@ -77,10 +77,11 @@ def test_the_jobs_of_all_workers_are_in_the_history_of_main(tmp_path: Path) -> N
 
 
 def test_no_other_workload_publishes_to_the_topic_of_a_group() -> None:
-    parts = lanes_of(settings_of("--workload", ",".join(workloads.ALL_NAMES)))
+    together = set(workloads.ALL_NAMES) - {workloads.BACKLOG}
+    parts = lanes_of(settings_of("--workload", ",".join(together)))
     of_groups = {topic for topic, _ in GROUPS.values()}
     lanes = [(one["workload"], lane) for one in parts["writers"] for lane in one["lanes"]]
-    assert {name for name, lane in lanes if topic_of(message_id(lane, 0)) in of_groups} == set(GROUPED)
+    assert {name for name, lane in lanes if topic_of(message_id(lane, 0)) in of_groups} == together & GROUPED.keys()
 
 
 def test_a_child_that_the_suite_did_not_kill_is_an_anomaly() -> None:

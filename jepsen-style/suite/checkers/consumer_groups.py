@@ -7,12 +7,14 @@ before ``t1``. The acknowledgement was committed at ``confirmed`` at the latest.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import Any
 
 from suite.checkers.findings import Checker, Findings
 from suite.final_log import FinalLog
-from suite.history import ACK, JOB_RESULTS, REJECTED, Attempt, History
+from suite.history import ACK, JOB_RESULTS, OK, REJECTED, Attempt, History, Publish
 from suite.message_ids import GROUPS, NAMES, PIPELINE, key_of, lane_of, result_of, topic_number
+from suite.workloads import BACKLOG, queue
 
 _ACK, _REJECTED = JOB_RESULTS.index(ACK), JOB_RESULTS.index(REJECTED)
 Jobs = dict[int, list[Attempt]]
@@ -115,6 +117,22 @@ def check_results(history: History, log: FinalLog, findings: Findings) -> None:
     for seq, identity in enumerate(log.identities, 1):
         if identity >= 0 and lane_of(identity) >> 12 == PIPELINE >> 12 and result_of(identity) not in there:
             findings.add("result-missing", f"message {seq} has no result")
+
+
+def check_backlog(history: History, findings: Findings) -> None:
+    """job-lost, for a log that is trimmed. It goes by ids, because a dead letter that is redriven has another seq."""
+    if not findings.has_finished(BACKLOG):
+        return
+    attempts = (Attempt(*row) for row in zip(*history.jobs, strict=True))
+    names = list(GROUPS)
+    finished = {(names[attempt.group], attempt.identity) for attempt in attempts if attempt.result == _ACK}
+    for publish in map(Publish._make, history.iter_publishes()):
+        if publish.result != OK:
+            continue
+        for name, offset in product(queue.GROUPS, range(publish.count)):
+            if (name, publish.identity + offset) not in finished:
+                description = f"{name}: nobody acknowledged message {publish.seq + offset}, or its dead letter"
+                findings.add("job-lost", description, t_ns=publish.t1)
 
 
 def _line(one: Attempt) -> dict[str, Any]:

@@ -38,7 +38,9 @@ ROOMS = "rooms"
 """It has MQTT clients too."""
 SPANNING = "spanning"
 """It runs by default if there are several logs."""
-ALL_NAMES = (*NAMES, PUSH, *MQTT, SPANNING, ROOMS)
+BACKLOG = "backlog"
+"""It runs only alone, because it has the log trimmed, and the checks of all others need every message."""
+ALL_NAMES = (*NAMES, PUSH, *MQTT, SPANNING, ROOMS, BACKLOG)
 IN_EACH_LOG = ("append", "atomic", "idempotent", "recency", "tail", "replay", "mixed", "mqtt")
 """Those that run once more in each log besides ``main``."""
 CONNECT_EARLY = ("append", "atomic", "mixed")
