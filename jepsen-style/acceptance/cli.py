@@ -25,8 +25,8 @@ from acceptance.scale import Scale
 
 CHECKS = (
     # The longest quick checks come first, so that none of them runs alone at the end.
-    "rolling_upgrade",
     "rollback",
+    "rolling_upgrade",
     "operator_mistakes",
     "recovery",
     "takeover",

@@ -1,4 +1,4 @@
-"""The previous release is upgraded under traffic, and rolled back. A node without a common version is rejected."""
+"""Writes go on while each node is replaced by a later version. A node without a common version is rejected."""
 
 from __future__ import annotations
 
@@ -9,14 +9,12 @@ import time
 from typing import Any
 
 import trio
-from releases import newest_with_other_code
 
 from acceptance.assertions import require, require_time
 from acceptance.clients import Probe, Subscriber, background
 from acceptance.cluster import Cluster, run_cli, running
 from acceptance.load_generator import LoadGenerator
 from acceptance.scale import Scale
-from acceptance.upgrade.procedure import upgrade_and_roll_back
 from lanyinglog.node.handshake import PEER_VERSIONS
 
 LINES_S = 2_000
@@ -36,10 +34,9 @@ main()
 
 
 def run(scale: Scale) -> dict[str, Any]:
-    """After the real upgrade, today's code plays two later releases, for the versions that must be refused."""
-    figures = upgrade_and_roll_back(newest_with_other_code())
+    """Today's code plays two later releases. The check `rollback` upgrades a real one."""
     with running() as cluster:
-        return figures | trio.run(_run, cluster, scale)
+        return trio.run(_run, cluster, scale)
 
 
 async def _run(cluster: Cluster, scale: Scale) -> dict[str, Any]:

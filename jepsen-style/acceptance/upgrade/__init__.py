@@ -1,1 +1,1 @@
-"""An upgrade from a real release and back, for the checks ``rolling_upgrade`` and ``rollback``."""
+"""An upgrade from a real release and back, for the check ``rollback``."""

@@ -20,12 +20,11 @@ ARCHIVER = "archiver"
 
 
 class MixedInstallation(Installation):
-    """A ``source`` is ``old``, which has the package of ``release``, or ``new``, to which it is upgraded."""
+    """A ``source`` is ``old``, which has the package of ``release``, or `TODAY`, to which it is upgraded."""
 
-    def __init__(self, release: Release, new: Path, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, release: Release, directory: Path, stack: ExitStack) -> None:
         super().__init__(directory, stack)
         self.old = release.extract(directory / "release", "lanyinglog")
-        self.new = new
         self.old_version = release.name
         self.archive = directory / "archive"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}

@@ -13,8 +13,10 @@ from releases import Release
 from acceptance.assertions import Skipped, require
 from acceptance.installation import EDGE, HOSTS, NODES, PUSHER, TODAY, WAIT_S_MAX
 from acceptance.production.deployment import LOGS, wait_until
+from acceptance.upgrade import billing
 from acceptance.upgrade.installation import ARCHIVER, MixedInstallation
 from lanyinglog import __version__
+from lanyinglog.format.levels import HOLD_SINCE
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.net.address import WEB_PORT_OFFSET
 
@@ -28,21 +30,19 @@ DOCTOR = "doctor --timeout 20"
 """Beside other checks, a node may need more than the default of 2 s."""
 
 
-def upgrade_and_roll_back(
-    release: Release, *, new: Path = TODAY, new_level: int = FeatureLevel.KNOWN
-) -> dict[str, object]:
-    """Upgrades ``release`` to the package in ``new``, goes back, and returns the figures of the run. If ``new_level``
-    is higher than the release's level, that is held, and raised last."""
+def upgrade_and_roll_back(release: Release) -> dict[str, object]:
+    """Upgrades ``release`` to today's code, goes back, and returns the figures of the run. If today's level is higher
+    than the release's, that is held, and raised last."""
     if not release.is_in_history:
         raise Skipped("needs the repository's history")
     if not shutil.which("node"):
         raise Skipped("needs Node.js")
     hold = {}
-    if release.level < new_level:
+    if release.level < FeatureLevel.KNOWN:
         hold["LANYINGLOG_FEATURE_LEVEL_MAX"] = str(release.level)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lanyinglog-check-")))
-        site = MixedInstallation(release, new, directory, stack)
+        site = MixedInstallation(release, directory, stack)
         _begin(site)
         site.run(site.old, f"backup {directory}/backup")
         _upgrade(site, hold)
@@ -51,8 +51,15 @@ def upgrade_and_roll_back(
             _replace(site, site.old, name, **hold)  # a variable that is left behind must do no harm
         counts = _close_clients(site)
         _require_archived(site)
+        gains_hold = release.level < HOLD_SINCE
+        if gains_hold:
+            _run_billing(site, "leave")
         if hold:
-            _raise_level(site, new_level)
+            _raise_level(site)
+        if gains_hold:
+            _require_backlog_kept(site)
+        if hold:
+            _require_release_refused(site)
         for name in site.processes:
             require("Traceback" not in (log := site.log_of(name)), f"{name}: {log.partition('Traceback')[2][:3_000]}")
     return {"from": release.name, "orders and messages": counts}
@@ -78,7 +85,7 @@ def _begin(site: MixedInstallation) -> None:
     site.run(TODAY, "log set --no-max-messages --no-max-bytes")
     site.start(site.old, ARCHIVER)
     for shop in SHOPS:
-        servers = ",".join(f"{HOSTS[name]}:{site.port}" for name in ([EDGE] if shop.endswith("edge") else NODES))
+        servers = _servers(site, [EDGE] if shop.endswith("edge") else NODES)
         site.spawn(site.old if shop.startswith("old") else TODAY, shop, SHOP, shop, servers, site.files)
     _open_page(site)
     _require_progress(site)
@@ -95,15 +102,15 @@ def _open_page(site: MixedInstallation) -> None:
 
 
 def _upgrade(site: MixedInstallation, hold: dict[str, str]) -> None:
-    site.start(site.new, NODES[0], **hold)
+    site.start(TODAY, NODES[0], **hold)
     site.run(TODAY, "status --wait 60")
     wait_until(lambda: "snapshot_installed" not in site.log_of(NODES[0]) and "the new node has got no snapshot")
     for name in NODES[1:]:
-        _replace(site, site.new, name, **hold)
+        _replace(site, TODAY, name, **hold)
         _require_same_state(site, NODES[: NODES.index(name) + 1])
     _require_named(site, is_upgraded=False)
     for name in OTHERS:
-        _replace(site, site.new, name)
+        _replace(site, TODAY, name)
     _require_named(site, is_upgraded=True)
 
 
@@ -179,13 +186,47 @@ def _require_archived(site: MixedInstallation) -> None:
     require(all(extracted[log] >= acknowledged[log] for log in LOGS), f"it has {extracted}, and not {acknowledged}")
 
 
-def _raise_level(site: MixedInstallation, level: int) -> None:
-    """Without the setting the level rises, and then the release refuses the log."""
+def _raise_level(site: MixedInstallation) -> None:
+    """Upgrades the nodes without the setting, so that the level rises."""
     for name in NODES:
         site.stop(name)
-        site.start(site.new, name)
+        site.start(TODAY, name)
         site.run(TODAY, "status --wait 60")
-    wait_until(lambda: _levels(site) != {level} and "the level does not rise")
+    wait_until(lambda: _levels(site) != {FeatureLevel.KNOWN} and "the level does not rise")
+
+
+def _require_backlog_kept(site: MixedInstallation) -> None:
+    """The release's group without hold keeps its backlog beyond the limit, and retention goes on after it."""
+    _run_billing(site, "flood")
+
+    def is_not_held() -> object:
+        [info] = site.run(TODAY, "log info")
+        return not (info["held_by"] == billing.GROUP and info["held_bytes"]) and f"billing holds nothing: {info}"
+
+    wait_until(is_not_held)
+    [held] = site.run(TODAY, "log info")
+    _run_billing(site, "work")
+
+    def is_not_trimmed() -> object:
+        [info] = site.run(TODAY, "log info")
+        return info["first_seq"] < held["first_seq"] + billing.ORDERS and f"retention does not go on: {info}"
+
+    wait_until(is_not_trimmed)
+
+
+def _run_billing(site: MixedInstallation, step: str) -> None:
+    """Runs one step of `billing` with the release's client."""
+    name = f"billing-{step}"
+    site.spawn(site.old, name, billing.__file__, step, _servers(site, NODES), site.files)
+    require(site.processes[name].wait(WAIT_S_MAX) == 0, f"{name} has failed: {site.log_of(name)[-3_000:]}")
+
+
+def _servers(site: MixedInstallation, names: Sequence[str]) -> str:
+    return ",".join(f"{HOSTS[name]}:{site.port}" for name in names)
+
+
+def _require_release_refused(site: MixedInstallation) -> None:
+    """The release does not start on a log of a higher level."""
     site.stop(NODES[0])
     site.start(site.old, NODES[0])
     code = site.processes[NODES[0]].wait(WAIT_S_MAX)
