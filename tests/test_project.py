@@ -84,7 +84,9 @@ def _commands() -> list[tuple[str, list[str]]]:
             "\n".join(re.findall(r"```sh\n(.*?)```", text, re.S)) + "\n" + "\n".join(re.findall(r"`([^`\n]+)`", text))
         )
         for line in code.replace("\\\n", " ").splitlines():
-            match = re.match(r"(?:lanyinglog|python3? -m lanyinglog) (.*)", line.split("  #")[0].strip())
+            match = re.match(
+                r"(?:lanyinglog|python3? -m lanyinglog) (.*)", re.split(r"  #| \| while ", line)[0].strip()
+            )
             if match and not re.search(r"[|.]{2,}|[A-Z]{3,}|\[", match[1]):
                 found.append((_id(document), shlex.split(match[1])))
     return found

@@ -67,7 +67,7 @@ TEXTS = {
     "and needs no consent",
     "no_pusher": "no pusher is running, so webhooks and notifications wait",
     "no_sender": "no running pusher has the provider {provider}, so its notifications wait",
-    "drill": "this cluster was restored as a drill, so it calls no webhook and wakes no phone",
+    "drill": "this cluster was restored as a drill, so it calls no webhook, wakes no phone, and lets nothing expire",
     "provider_halted": "{provider} is halted: {reason}",
     "provider_rejected": "{provider} is rejected: {reason}",
     "service_unavailable": "{provider} is unavailable: at {services}: {reason}",

@@ -49,7 +49,7 @@ export const reasons = {
   "category_unset": "类别 {category} 从未设置，因此没有频次上限和免打扰时段，也不需要用户同意",
   "no_pusher": "没有运行中的推送进程，Webhook 和通知都在等待",
   "no_sender": "运行中的推送进程都没有推送通道 {provider}，其通知正在等待",
-  "drill": "此集群是为演练而恢复的，不会调用 Webhook，也不会唤醒手机",
+  "drill": "此集群是为演练而恢复的，不会调用 Webhook，不会唤醒手机，数据也不会过期",
   "provider_halted": "推送通道 {provider} 已停止发送：{reason}",
   "provider_rejected": "推送通道 {provider} 拒绝了多数设备：{reason}",
   "service_unavailable": "{provider} 的推送服务 {services} 不可用：{reason}",

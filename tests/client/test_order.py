@@ -19,7 +19,7 @@ import lanyinglog
 import lanyinglog.sync
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_many, prepare_one
 from lanyinglog.client.producer.pipeline import Pipeline
-from lanyinglog.errors import Busy, NotLeader, NotSent, Outcome, OutcomeUnknown, StorageFull, TooManyTopics
+from lanyinglog.errors import Busy, Forbidden, NotLeader, NotSent, Outcome, OutcomeUnknown, StorageFull
 from lanyinglog.format.batch import BatchView
 from lanyinglog.format.results import Stored
 
@@ -104,7 +104,7 @@ def refuses_topic_u(cluster: Loopback, monkeypatch: pytest.MonkeyPatch) -> Itera
 
     def refusing(batch: BatchView, *, received: float) -> Any:
         if any(run.topic == "u" for run in batch.runs):
-            raise TooManyTopics("no room for it")
+            raise Forbidden("not that topic")
         return submit(batch, received=received)
 
     monkeypatch.setattr(cluster.log, "submit", refusing)
@@ -121,7 +121,7 @@ def test_in_a_batch_that_is_refused_only_the_guilty_fail(refuses_topic_u: Loopba
         async def publish(client: lanyinglog.Client, index: int) -> None:
             try:
                 ends[index] = await client.publish(topics[index], b"%d" % index)
-            except TooManyTopics as error:
+            except Forbidden as error:
                 ends[index] = error
 
         cluster.lead(None)
@@ -131,9 +131,7 @@ def test_in_a_batch_that_is_refused_only_the_guilty_fail(refuses_topic_u: Loopba
                     tasks.start_soon(publish, client, index)
                     await all_idle()
                 cluster.lead(0)
-            assert [isinstance(ends[index], TooManyTopics) for index in range(len(topics))] == [
-                t == "u" for t in topics
-            ]
+            assert [isinstance(ends[index], Forbidden) for index in range(len(topics))] == [t == "u" for t in topics]
             stored = [b"%d" % index for index, topic in enumerate(topics) if topic == "t"]
             assert payloads_of(await read_all(client)) == stored
 
@@ -153,10 +151,10 @@ def test_a_publisher_that_fails_takes_back_its_own_and_nobody_elses(refuses_topi
                 pendings.append(await publisher.send("u" if index == 100 else "t", b"%d" % index))
             cluster.lead(0)
             await other.flush()
-            with pytest.raises(TooManyTopics):
+            with pytest.raises(Forbidden):
                 await publisher.flush()
             for pending in pendings[101:]:
-                with pytest.raises(NotSent, match="no room for it"):
+                with pytest.raises(NotSent, match="not that topic"):
                     await pending
             seen = payloads_of(await read_all(client))
             assert [one for one in seen if one.startswith(b"other")] == [b"other %d" % index for index in range(200)]

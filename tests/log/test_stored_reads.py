@@ -96,10 +96,10 @@ async def test_a_reader_is_notified_of_a_concurrent_trim(method: str, tmp_path: 
     await with_log(tmp_path / "main", use)
 
 
-async def test_a_time_is_found_during_a_trim(tmp_path: Path) -> None:
+async def test_a_time_that_a_trim_passes_during_the_search_counts_as_trimmed(tmp_path: Path) -> None:
     async def use(service: LogService) -> None:
         between = await interrupted(service, "index_of_time", trimming(service))
-        assert await service.reader.seq_at_time(1) == service.reader.first_seq > 1
+        assert await service.reader.seq_at_time(1) < service.reader.first_seq, "a read from there is Trimmed"
         assert between.happened
 
     await with_log(tmp_path / "main", use)

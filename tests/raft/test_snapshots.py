@@ -441,8 +441,8 @@ def test_a_trim_that_is_refused_does_not_end_retention() -> None:
     proposal = trimmer.proposal
     refused: list[TrimPoint] = []
 
-    def beyond_the_log(now: float, wall_ns: int) -> TrimPoint | None:
-        point = proposal(now, wall_ns)
+    def beyond_the_log(now: float, wall_ns: int, **options: bool) -> TrimPoint | None:
+        point = proposal(now, wall_ns, **options)
         if point is None or refused:
             return point
         refused.append(point._replace(first_seq=point.first_seq + 1_000))
