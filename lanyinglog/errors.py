@@ -241,8 +241,8 @@ class StorageFull(_Definite, LanyingError):
 
     code = "storage_full"
     advice = (
-        "delete rows if the tables or a share of them are full; otherwise free disk space or lower retention. A log at"
-        " store_bytes_max counts as a full disk, and lanyinglog doctor tells which it is"
+        "add disk space or raise store_bytes_max, or else lower retention. If the tables or a share of them are full,"
+        " delete rows. lanyinglog doctor tells which it is"
     )
 
 

@@ -91,5 +91,5 @@ def erasure_of(info: Mapping[str, Any], now: float) -> tuple[int | None, str]:
     when = output.local_time(at * _NS)[:_MINUTES]
     erases = f"the log {log} erases the data from the nodes' files by {when}"
     if info.get("held_for"):
-        erases += f", unless the group {info['held_by']} still holds jobs or dead letters of today by then"
+        erases += ", unless a group still holds jobs or dead letters of today by then"
     return at, f"{erases}. Backups made until then keep it"

@@ -6,7 +6,7 @@ from lanyinglog.diagnostics.reports import GroupRow, LogReport
 from lanyinglog.format.groups import advice_for_full_log, give_up_command
 from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.routes import MAIN
-from lanyinglog.push.names import WEBHOOK_GROUP_PREFIX, is_pushers_group
+from lanyinglog.push.names import GROUP_PREFIXES, WEBHOOK_GROUP_PREFIX, is_pushers_group
 from lanyinglog.text.escaping import command
 
 
@@ -32,6 +32,8 @@ def advice_for_hold(info: LogReport, row: GroupRow | None = None) -> str:
         return f"inspect them with {command('dlq list', name, options=options)}; then redrive or drop them"
     if row is not None and is_pushers_group(name, row["filters"]):
         return _advice_for_pushers_group(name, row)
+    if row is None and name.startswith(GROUP_PREFIXES):
+        return "lanyinglog doctor says why the pusher does not finish them"
     cure = "start or add workers"
     if row is not None and row["paused"]:
         cure = f"resume it with {command('group resume', name, options=options)}"

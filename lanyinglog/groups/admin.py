@@ -184,14 +184,11 @@ class GroupAdmin:
         return await self._change("seek", group, start, number)
 
     async def _is_back(self, group: Group, start: int) -> bool:
-        """Whether a seek to ``start`` goes back: it repeats a finished job, or else leads to no job at all and lies
-        before the group's position. Messages of other topics are done too, so ``done`` alone does not tell.
+        """Whether a seek to ``start`` goes back: it repeats a finished or failed job, or else leads to no job at all
+        and lies before the group's position. Messages of other topics are done too, so ``done`` alone does not tell.
         """
         reader, filters = self._reader, group.settings.filters
-        finished = RangeSet(group.done.within(start, SEQ_MAX))
-        for seq in group.failed.within(start, SEQ_MAX):
-            finished.remove(seq, seq + 1)
-        if await first_matching(reader, filters, finished) is not None:
+        if await first_matching(reader, filters, RangeSet(group.done.within(start, SEQ_MAX))) is not None:
             return True
         if start > group.floor:
             return False

@@ -112,8 +112,6 @@ class Trimmer:
         ``now`` is in monotonic seconds. No limit applies unless data ``may_expire``."""
         machine = self._machine
         retention, steady_s = machine.log_start.retention, self._steady_s(now, wall_ns)
-        if retention.age_s is not None and steady_s < min(retention.age_s, STEADY_CLOCK_S):
-            retention = replace(retention, age_s=None)
         self.held_bytes, self.wanted_seq = 0, None
         if retention.is_unlimited or not may_expire:
             return None
@@ -136,6 +134,9 @@ class Trimmer:
             self.wanted_seq = log.first_seq if wanted is None else wanted.first_seq
             if log.held_seq < self._wanted_a_while_ago(now, self.wanted_seq):
                 self.held_bytes = _bytes_between(log, point, wanted)
+            if retention.age_s is not None and steady_s < min(retention.age_s, STEADY_CLOCK_S):
+                # A hold is reported all the same, but nothing is deleted by a clock that may have jumped.
+                point = trim_point(replace(retention, age_s=None), replace(log, aged_seq=0), now_ns=wall_ns)
         except CorruptEntry as error:
             point, self.obstacle = None, error
         return point

@@ -15,7 +15,7 @@ from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.coordinator import GroupCoordinator
-from lanyinglog.log.trimmer import HELD_S_MIN
+from lanyinglog.log.trimmer import HELD_S_MIN, Trimmer
 from lanyinglog.machine.commands import KIND_BATCH, KIND_GROUP, KIND_SETTLEMENT, KIND_TRANSACTION, join_transaction
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Settlement, encode_change, encode_settlements
@@ -96,6 +96,19 @@ async def test_a_group_without_a_worker_holds_only_from_its_first_job():
         assert (await shop.admin.group_info("billing"))["missed"] == 0
 
 
+async def test_a_leader_that_does_not_trust_its_clock_yet_names_the_group_and_trims_nothing(monkeypatch):
+    monkeypatch.setattr(Trimmer, "_steady_s", lambda *_: 0.0)
+    async with open_shop(limit=None) as shop:
+        await shop.service.admin.log_set(age_s=5)
+        await shop.publish("clicks")
+        await shop.publish("orders.eu")
+        await shop.pass_the_limit()
+        await trio.sleep(10)
+        info = await shop.service.admin.log_info()
+        assert (info["first_seq"], info["held_by"]) == (1, "billing")
+        assert info["held_bytes"] > 0
+
+
 async def test_a_hold_is_never_reported_for_messages_of_other_topics():
     async with open_shop() as shop:
         for _ in range(100):
@@ -165,6 +178,7 @@ async def test_new_filters_count_the_jobs_that_they_discard_and_a_dry_run_change
     [
         pytest.param([2, 3, 4, 5, 6], [1], "5", [1, 5], id="back, past a job that waits for its retry"),
         pytest.param([2, 3, 4, 5, 6], [], "5", [1, 5], id="back, past a job that is running"),
+        pytest.param([2, 4, 6], [1, 3, 5], "3", [1, 3, 5], id="back, after all jobs have failed"),
         pytest.param([2, 3, 4, 5, 6], [1], "6", [1], id="back, to where no job follows"),
         pytest.param([2, 4, 6], [1], "2", [3, 5], id="forward, to skip a job that blocks the others"),
         pytest.param([2, 3, 4, 5, 6], [1], "new", [], id="forward, to the end"),
