@@ -18,7 +18,7 @@ WORKERS_PER_CORE, WORKERS_MAX = 2, 8
 """There are more pytest workers than cores, because tests of real processes wait about half of the time."""
 PARTS = {
     SLOW: ("cli", "others", "checks"),
-    WEEKLY: ("tests", "defects", "checks"),
+    WEEKLY: ("tests", "defects", "faults", "checks"),
     LONG: ("checks", "faults", "real-defects", "seeds", "lowest", "platforms", "shapes"),
 }
 """The parts of a tier can run on different machines, and together they are that tier."""
@@ -49,7 +49,7 @@ def phases(tier: str, report: Path) -> list[Phase]:
     if tier == SLOW:
         return _slow_phases(report)
     if tier == WEEKLY:
-        return _weekly_phases()
+        return _weekly_phases(report)
     return _long_phases(report)
 
 
@@ -100,10 +100,11 @@ def _slow_phases(report: Path) -> list[Phase]:
     ]
 
 
-def _weekly_phases() -> list[Phase]:
+def _weekly_phases(report: Path) -> list[Phase]:
     return [
         {"tests": _tests(WEEKLY)},
         {"defects": ["jepsen-style", "simulate", "--all-defects", f"--jobs={usable_cores()}"]},
+        {"faults": ["jepsen-style", "run", "--workload=backlog", "--seconds=60", f"--report={report / 'faults'}"]},
         {"checks": ["jepsen-style", "check", "--omitted", "--quick"]},
     ]
 

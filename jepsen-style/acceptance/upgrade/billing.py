@@ -20,7 +20,7 @@ TIMEOUT_S = 120
 
 def leave(client: sync.Client) -> None:
     """Creates the group without hold, gives it a backlog, and sets the limit."""
-    with client.work(GROUP, TOPIC, mode="exclusive", hold=False):
+    with client.work(GROUP, TOPIC, mode="exclusive", hold=False, start="new"):
         pass
     for order in range(ORDERS):
         client.publish(TOPIC, str(order))
