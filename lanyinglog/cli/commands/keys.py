@@ -14,6 +14,7 @@ import click
 from lanyinglog.access.certificates import MARK, OTHERS, PUSHER_HOST, is_rule
 from lanyinglog.access.rights import ANYONE, Verifier
 from lanyinglog.cli import tls_options
+from lanyinglog.cli.commands.key_revoke import logins_of, revoke
 from lanyinglog.cli.commands.key_test import may
 from lanyinglog.cli.commands.key_usage import free, usage
 from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
@@ -127,6 +128,7 @@ def key() -> None:
 
 
 key.add_command(may)
+key.add_command(revoke)
 key.add_command(usage)
 key.add_command(free)
 
@@ -414,30 +416,9 @@ def remove(name: str, client: Client, form: str) -> None:
         effect = f"its clients get the permissions of {OTHERS}, or full access if that rule does not exist"
     else:
         effect = "its tokens are now invalid"
-        if logins := _logins_of(client, name):
+        if logins := logins_of(client, name):
             effect += f", and its logins ({logins:,}) are refused until a key has this name again"
     output.print_result(row, f"removed {name}: {effect}", form=form)
-
-
-@key.command(cls=Command)
-@_NAME
-@click.option("--user", metavar="NAME", help="Revoke only this user's tokens.  [all]")
-@click.option("--yes", is_flag=True, help="Do not ask before removing all logins of KEY.")
-@with_client()
-def revoke(name: str, user: str | None, yes: bool, client: Client, form: str) -> None:
-    """Revoke the tokens signed with KEY so far, and remove its logins. Tokens signed later are valid."""
-    if user is None and not yes and (logins := _logins_of(client, name)):
-        output.confirm(f"Also remove all logins of {name} ({logins:,}), whose passwords can't be recovered?")
-    row = client.ask("key_revoke", key=name, user=user)
-    removed = f"; logins removed: {row['removed_logins']:,}" if row.get("removed_logins") else ""
-    summary = f"revoked the existing tokens of {user or 'all users'} for key {name}{removed}"
-    output.print_result(row, summary, form=form)
-    if user is not None and output.is_table(form):
-        output.note(f"to remove what the user holds: {command_here('key free', name, options=('--user', user))}")
-
-
-def _logins_of(client: Client, key: str) -> int:
-    return len(client.ask("logins", key=key)["rows"])
 
 
 @click.command(cls=Command)
