@@ -29,13 +29,16 @@ class Traceable(Protocol):
 
 
 def with_context(headers: Mapping[str, str] | None) -> Mapping[str, str] | None:
-    """``headers`` with the current trace context, unless they carry one already."""
-    from opentelemetry import propagate
+    """``headers`` with the current trace context, unless they carry one already.
+
+    Baggage is left out, because a message is stored, and may go to customers and webhooks.
+    """
+    from opentelemetry import baggage, propagate
 
     if headers and (not isinstance(headers, Mapping) or "traceparent" in headers):
         return headers
     injected: dict[str, str] = {}
-    propagate.inject(injected)
+    propagate.inject(injected, baggage.clear())
     return {**injected, **(headers or {})} or None
 
 

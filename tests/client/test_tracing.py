@@ -16,7 +16,7 @@ client = lanyinglog.sync.connect(sys.argv[1])
 client.publish("untraced", b"")
 assert not [name for name in sys.modules if name.startswith("opentelemetry")]
 
-from opentelemetry import trace
+from opentelemetry import baggage, context, trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -24,9 +24,12 @@ trace.set_tracer_provider(provider := TracerProvider())
 provider.add_span_processor(SimpleSpanProcessor(exporter := InMemorySpanExporter()))
 tracer = trace.get_tracer("shop")
 
+context.attach(baggage.set_baggage("customer", "anna"))
 with tracer.start_as_current_span("checkout"):
     client.publish("orders", {"id": 1})
     client.publish_once("import", [("once", b"")])
+[order] = client.history("orders").messages
+assert sorted(order.headers) == ["content-type", "traceparent"], order.headers
 with client.work("billing", "orders") as jobs, jobs.transaction(job := jobs.next_job(60)) as result:
     result.publish("invoices", "one")
 
