@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from lanyinglog.cli.terminal import output
+from lanyinglog.client.request_reply import reply_address
 from lanyinglog.errors import BadRequest, BadTopic
 from lanyinglog.format.content import RESPONSE_TOPIC
 
@@ -15,11 +16,26 @@ if TYPE_CHECKING:
 
 
 async def call_and_reply(call: Callable[[Job], Awaitable[Any]], client: Client, allow: str, job: Job) -> None:
-    """Runs the handler for ``job``, and publishes its result if the job is a request."""
+    """Runs the handler for ``job``, and publishes its result if the job is a request.
+
+    A request for a reply on a topic that is not allowed becomes a dead letter before the handler runs.
+    """
+    if RESPONSE_TOPIC not in job.headers:
+        await call(job)
+        return
+    try:
+        reply_address(job, None, allow)
+    except (BadRequest, BadTopic) as error:
+        _reject(job, error)
+        return
     result = await call(job)
-    if result is not None and RESPONSE_TOPIC in job.headers and not job.ended:
+    if result is not None and not job.ended:
         try:
             await client.reply(job, result, allow=allow)
         except (BadRequest, BadTopic, TypeError) as error:  # a retry would only repeat the handler's effects
-            output.note(f"message {job.seq} is a dead letter, because its reply can't be published: {error}")
-            job.reject(f"the reply can't be published: {error}")
+            _reject(job, error)
+
+
+def _reject(job: Job, error: Exception) -> None:
+    output.note(f"message {job.seq} is a dead letter, because its reply can't be published: {error}")
+    job.reject(f"the reply can't be published: {error}")

@@ -16,7 +16,7 @@ from anyio.abc import TaskGroup
 from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.errors import BadRequest, LanyingError, NotSent, Rewound, Unavailable, UnknownLog
 from lanyinglog.format.batch import Message
-from lanyinglog.format.content import CORRELATION_DATA, RESPONSE_TOPIC, Headers
+from lanyinglog.format.content import CORRELATION_DATA, REPLIES, RESPONSE_TOPIC, Headers
 from lanyinglog.format.topics import check_filter, check_published, matcher
 
 REPLY_TOPICS_MAX = 16
@@ -32,15 +32,18 @@ class HasHeaders(Protocol):
 def reply_address(request: HasHeaders, headers: Headers | None, allow: str) -> tuple[str, Headers | None]:
     """The topic and headers of the reply to ``request``. Raises `BadRequest` or `BadTopic`.
 
-    The requester chooses the topic, and the reply is published with the responder's rights. So the topic must match the
-    filter ``allow``, and ``>`` matches no reserved topic.
+    The requester chooses the topic, and the reply is published with the responder's rights. So the topic must match
+    `REPLIES` or the filter ``allow``, and ``>`` matches no reserved topic.
     """
     if not isinstance(getattr(request, "headers", None), Mapping):
         raise TypeError(f"reply needs the message or job to reply to, not {request!r:.99}")
     if (topic := request.headers.get(RESPONSE_TOPIC)) is None:
         raise BadRequest(f"the message is no request: it has no header {RESPONSE_TOPIC}")
-    if not matcher((check_filter(allow),))(check_published(topic)):
-        raise BadRequest(f"the request wants its reply on {topic!r}, which does not match {allow!r}")
+    if not matcher((REPLIES, check_filter(allow)))(check_published(topic)):
+        raise BadRequest(
+            f"the request wants its reply on {topic!r}, which does not match {allow!r}: a responder names further"
+            " topics with allow, or with --allow-replies"
+        )
     correlation = request.headers.get(CORRELATION_DATA)
     return topic, headers if correlation is None else {**(headers or {}), CORRELATION_DATA: correlation}
 

@@ -12,6 +12,8 @@ from lanyinglog.models.encoding import Model, is_model, to_builtins
 
 CONTENT_TYPE = "content-type"
 TEXT, JSON = "text/plain; charset=utf-8", "application/json"
+REPLIES = "_reply.>"
+"""The topics on which every responder replies."""
 RESPONSE_TOPIC = "response-topic"
 CORRELATION_DATA = "correlation-data"
 """In base64, because MQTT 5 has it as bytes."""

@@ -129,14 +129,19 @@ def test_it_warns_once_of_a_client_of_another_cluster(cluster, client, tmp_path)
     assert other.servers in warning
 
 
-def test_a_request_for_a_reply_on_a_topic_that_is_not_allowed_is_a_dead_letter(cluster, client, tmp_path):
-    client.publish("confined", [1], headers={"response-topic": "teacher"})
-    with working(
-        cluster, tmp_path, "confined", "confined", "handlers:double", "--allow-replies", "_reply.*"
-    ) as process:
-        assert any("dead letter" in line and "'teacher'" in line for line in process.stderr)
-        assert client.request("confined", [2]).json() == [2, 2]
-        assert client.count("teacher") == 0
+def test_a_request_for_a_reply_elsewhere_is_a_dead_letter_before_the_handler_runs():
+    handled = []
+    with temporary_cluster() as cluster, lanyinglog.sync.connect(cluster.servers) as client:
+        client.publish("confined", "?", headers={"response-topic": "teacher"})
+        cluster.handle("confined", "confined", handled.append)
+        assert handled == []
+        assert client.count("$dead.confined") == 1
+
+
+def test_a_worker_replies_on_the_topics_that_it_allows_and_below_reply(cluster, client, tmp_path):
+    with working(cluster, tmp_path, "wider", "wider", "handlers:double", "--allow-replies", "devices.*.replies"):
+        assert client.request("wider", [1], reply_topic="devices.7.replies").json() == [1, 1]
+        assert client.request("wider", [2]).json() == [2, 2]
 
 
 def test_sigterm_finishes_the_jobs_in_progress_and_takes_no_more(cluster, client, tmp_path):
@@ -220,17 +225,17 @@ def in_pairs(job):
 """
 
 
-def test_by_default_an_async_job_has_the_context_that_the_previous_one_has_set_up(cluster, client, tmp_path):
+def test_without_isolation_an_async_job_has_the_context_that_the_previous_one_has_set_up(cluster, client, tmp_path):
     (tmp_path / "hosted.py").write_text(HOSTED)
-    with working(cluster, tmp_path, "inheriting", "inheriting", "hosted:awaiting"):
+    with working(cluster, tmp_path, "inheriting", "inheriting", "hosted:awaiting", "--no-isolate-context"):
         found = [client.request("inheriting", tenant).json()[0] for tenant in ("anna", "ben")]
     assert found == ["nobody", "anna"]
 
 
-@pytest.mark.parametrize(("function", "flags"), [("plain", []), ("awaiting", ["--isolate-context"])])
-def test_each_job_starts_with_the_workers_context_in_the_same_slot(cluster, client, tmp_path, function, flags):
+@pytest.mark.parametrize("function", ["plain", "awaiting"])
+def test_each_job_starts_with_the_workers_context_in_the_same_slot(cluster, client, tmp_path, function):
     (tmp_path / "hosted.py").write_text(HOSTED)
-    with working(cluster, tmp_path, function, function, f"hosted:{function}", *flags) as process:
+    with working(cluster, tmp_path, function, function, f"hosted:{function}") as process:
         first, second = [client.request(function, tenant).json() for tenant in ("anna", "ben")]
         [worker] = client.ask("group_info", group=function)["workers"]
     assert second == ["nobody", "ben", first[2]]

@@ -104,12 +104,12 @@ def test_a_request_without_a_reply_times_out_and_stays_stored(blocking_in_virtua
 @pytest.mark.parametrize(
     ("headers", "allow", "reason"),
     [
-        ({}, ">", "is no request"),
-        ({"response-topic": "$push.notify"}, ">", "does not match '>'"),
-        ({"response-topic": "orders.eu"}, "_reply.*", "does not match"),
+        ({}, {}, "is no request"),
+        ({"response-topic": "$push.notify"}, {"allow": ">"}, "does not match '>'"),
+        ({"response-topic": "orders.eu"}, {}, "does not match '_reply.>'"),
     ],
 )
 def test_a_requester_cant_make_the_responder_publish_anywhere(client, headers, allow, reason):
     client.publish("ask", "?", headers=headers)
     with pytest.raises(lanyinglog.BadRequest, match=reason):
-        client.reply(stored(client)[0], "!", allow=allow)
+        client.reply(stored(client)[0], "!", **allow)

@@ -67,13 +67,13 @@ const cases = {
   request: async () => {
     const answering = (async () => {
       for (const request of (await take(client.subscribe("ask"), 20)).reverse())
-        await client.reply(request, { double: 2 * request.json()[0] }, { allow: "_reply.*" })
+        await client.reply(request, { double: 2 * request.json()[0] }, { allow: "devices.>" })
     })()
     const replies = await Promise.all(range(20).map((number) => client.request("ask", [number])))
     assert.deepEqual(replies.map((reply) => reply.json().double), range(20).map((number) => 2 * number)) // prettier-ignore
     await answering
     const wants = (topic) => ({ headers: { "response-topic": topic } })
-    for (const [request, allow] of [[replies[0]], [wants("$push.notify")], [wants("orders.eu"), "_reply.*"]])
+    for (const [request, allow] of [[replies[0]], [wants("$push.notify"), ">"], [wants("orders.eu")]])
       await assert.rejects(client.reply(request, "x", { allow }), { code: "bad_request" })
     await assert.rejects(client.request("nobody", "x", { timeout: 0.3 }), { code: /timeout|outcome_unknown|not_sent/ })
     const waiting = assert.rejects(client.request("closed", "x"), { outcome: "unknown" })

@@ -22,10 +22,10 @@ from lanyinglog.cli import tls_options
 from lanyinglog.cli.connect import log_option
 from lanyinglog.cli.messages import parse_start
 from lanyinglog.cli.options import Command, Count, Seconds, client_options, option
-from lanyinglog.cli.replies import call_and_reply
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
 from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError
+from lanyinglog.format.content import REPLIES
 from lanyinglog.format.groups import Mode
 from lanyinglog.format.topics import check_filter
 from lanyinglog.net.address import Address
@@ -48,9 +48,10 @@ LEAVE_S_MAX = 5.0
 @option("--concurrency", type=Count(1, CONCURRENCY_MAX), default=1, help="Jobs that run at the same time.  [1]")
 @click.option("--credit", type=Count(1, HELD_MAX), help="The most jobs that it holds, including prefetched ones.")
 @click.option(
-    "--isolate-context",
-    is_flag=True,
-    help="Start each async job with the worker's context variables, and not with those of the previous job.",
+    "--isolate-context/--no-isolate-context",
+    default=True,
+    help="Whether each async job starts with the worker's context variables, and not with those of the previous job."
+    "  [--isolate-context]",
 )
 @retry_options
 @option("--mode", type=click.Choice([mode.value for mode in Mode]), help="Delivery mode of a new group.  [shared]")
@@ -66,10 +67,9 @@ LEAVE_S_MAX = 5.0
 @option(
     "--allow-replies",
     "allow",
-    default=">",
+    default=REPLIES,
     metavar="FILTER",
-    help="Reply only on these topics, such as '_reply.*'. By default, a requester can make the worker publish to any"
-    " topic, with the worker's rights.  [>]",
+    help="Also reply on these topics. A request for a reply elsewhere becomes a dead letter.  [only below _reply]",
 )
 @log_option("Work in this log or part only, if the filters span several.")
 @client_options(float("inf"), "Exit after this long without a leader.")
@@ -101,6 +101,7 @@ def work(
     import anyio
 
     from lanyinglog.cli.outage_log import OutageLog
+    from lanyinglog.cli.replies import call_and_reply
     from lanyinglog.cli.warnings.other_clusters import OtherClusterWarning
     from lanyinglog.client.client import Client, connect
     from lanyinglog.client.consumer.worker import CREDIT

@@ -28,6 +28,7 @@ from lanyinglog.client.consumer.handler_errors import describe
 from lanyinglog.client.handlers import Handler, calling
 from lanyinglog.client.redirection import running_temporary
 from lanyinglog.errors import Unavailable
+from lanyinglog.format.content import REPLIES
 from lanyinglog.platforms import require_posix
 
 START_S_MAX = 60.0
@@ -87,16 +88,26 @@ class TemporaryCluster:
         self._programs.callback(_end, process)
         return process
 
-    def handle(self, group: str, filter: str | Sequence[str], handler: Handler, *, timeout: float = 30.0) -> None:
+    def handle(
+        self,
+        group: str,
+        filter: str | Sequence[str],
+        handler: Handler,
+        *,
+        timeout: float = 30.0,
+        allow_replies: str = REPLIES,
+    ) -> None:
         """Calls ``handler`` with the next job of ``group``, as ``lanyinglog work`` would, but in this process.
 
         It returns when the job's outcome is committed. Raises what the handler raises, and `TimeoutError` if no job
-        comes within ``timeout`` seconds.
+        comes within ``timeout`` seconds. ``allow_replies`` is the command's ``--allow-replies``.
         """
-        in_thread(lambda: asyncio.run(self._handle(group, filter, handler, timeout)))
+        in_thread(lambda: asyncio.run(self._handle(group, filter, handler, timeout, allow_replies)))
         self._wait_for_followers()  # the test asserts through another client, which may read at any node
 
-    async def _handle(self, group: str, filter: str | Sequence[str], handler: Handler, timeout: float) -> None:
+    async def _handle(
+        self, group: str, filter: str | Sequence[str], handler: Handler, timeout: float, allow: str
+    ) -> None:
         async with (
             connect(self.servers, timeout=START_S_MAX) as client,
             client.work(group, filter, credit=1) as jobs,
@@ -107,7 +118,7 @@ class TemporaryCluster:
             except TimeoutError:
                 raise TimeoutError(f"the group {group} had no job within {timeout:g} s") from None
             try:
-                await call_and_reply(call, client, ">", job)
+                await call_and_reply(call, client, allow, job)
             except Exception as error:
                 job.fail(describe(error), delay=0)
                 raise

@@ -17,21 +17,21 @@ const CORRELATION_DATA = "correlation-data"
 const REPLY_TOPICS_MAX = 16
 
 export interface RequestOptions extends MessageOptions {
-  /** The topic on which the reply comes. A client with limited rights names a topic that it may read. */
+  /** The topic on which the reply comes. The responder must allow one that is not below `_reply`. */
   replyTopic?: string
   /** Seconds for the whole exchange. */
   timeout?: number
 }
 export interface ReplyOptions {
   headers?: Headers | null
-  /** A filter that the requester's reply topic must match. Only one that names a reserved topic matches it. */
+  /** A filter of further topics to reply on, beside those below `_reply`. `>` matches no reserved topic. */
   allow?: string
 }
 
 /** Builds the reply to `request`. The requester chooses its topic, and it is published with the responder's rights. */
 export function replyDraft(request: Pick<Message, "headers">, payload: Payload, options: ReplyOptions = {}): Draft {
   refuseConditions(options)
-  const { headers, allow = ">" } = options
+  const { headers, allow = "_reply.>" } = options
   const { [RESPONSE_TOPIC]: topic, [CORRELATION_DATA]: correlation } = request.headers
   if (!topic) throw badRequest(`the message is no request: it has no header ${RESPONSE_TOPIC}`)
   const [tokens, wanted] = [topic.split("."), allow.split(".")]
@@ -39,7 +39,8 @@ export function replyDraft(request: Pick<Message, "headers">, payload: Payload, 
     (topic[0] !== "$" || allow[0] === "$") &&
     (lastOf(wanted) === ">" ? tokens.length >= wanted.length : tokens.length === wanted.length) &&
     wanted.every((token, at) => token === "*" || token === ">" || token === tokens[at])
-  if (!matches) throw badRequest(`the request wants its reply on ${topic}, which does not match ${allow}`)
+  if (!matches && !topic.startsWith("_reply."))
+    throw badRequest(`the request wants its reply on ${topic}, which does not match allow: ${allow}`)
   return draftOf(topic, payload, {
     headers: correlation === undefined ? headers : { ...headers, [CORRELATION_DATA]: correlation },
   })
