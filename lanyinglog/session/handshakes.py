@@ -1,7 +1,7 @@
 """How many unfinished TLS handshakes a client port or an MQTT port holds.
 
-A port has as many slots as ``connections_max``, and at least `WAITING_MAX`. All clients of a lost node come at once,
-and with fewer slots slow ones would evict each other.
+A port has as many slots as ``connections_max``, from `WAITING_MAX` to `SLOTS_MAX`. All clients of a lost node come at
+once, and with fewer slots slow ones would evict each other.
 
 The slots take at most an eighth of the file descriptors that the admitted clients leave free, and the connections that
 wait for a slot at most a quarter. Both ports together thus leave a quarter, for the store, peers, HTTP and further
@@ -25,6 +25,8 @@ WAITING_PER_SLOT = 2
 """With fewer places in its queue, a port would refuse crowds of fast clients for which it has descriptors."""
 SLOTS_MIN = 4 * STARTS_PER_ROUND
 """Clients must be able to take the last descriptors. `HandshakeLimiter.is_full` keeps a quarter for one round."""
+SLOTS_MAX = 1_536
+"""A stranger can make a handshake take about 350 KiB, so the two ports of a process take about 1 GiB at most."""
 
 
 def handshake_limiter(limits: Limits, clients: Sized) -> HandshakeLimiter:
@@ -33,7 +35,7 @@ def handshake_limiter(limits: Limits, clients: Sized) -> HandshakeLimiter:
     if files_max == resource.RLIM_INFINITY:
         files_max = sys.maxsize
     return HandshakeLimiter(
-        most=max(WAITING_MAX, limits.connections_max),
+        most=min(max(WAITING_MAX, limits.connections_max), SLOTS_MAX),
         within_s=limits.handshake_s_max,
         files_max=partial(_share_of_free_files, files_max, clients),
     )

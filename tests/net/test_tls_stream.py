@@ -155,3 +155,28 @@ async def test_the_closing_message_ends_the_stream_and_nothing_is_kept_behind_it
         with pytest.raises(trio.BrokenResourceError):
             ours.source[1](b"more")
         nursery.cancel_scope.cancel()
+
+
+def announced_hello(length: int, *, record_length: int = 4) -> bytes:
+    return b"\x16\3\1" + record_length.to_bytes(2) + b"\1" + length.to_bytes(3)
+
+
+@pytest.mark.parametrize("piece", [1, 9])
+@pytest.mark.parametrize(
+    ("sent", "why"),
+    [(announced_hello(16_385), "hello exceeds 16 KiB"), (announced_hello(100, record_length=1), "too short")],
+)
+async def test_a_long_hello_is_refused_by_its_announced_length(tls: Tls, sent: bytes, why: str, piece: int) -> None:
+    assert TlsSession(tls.server, to=None).handshake(announced_hello(16_384)) == b""
+    dialled = TlsSession(tls.server, to=None)
+    with pytest.raises(ConnectionError, match=why):
+        for at in range(0, len(sent), piece):
+            dialled.handshake(sent[at : at + piece])
+
+
+async def test_a_handshake_that_goes_on_and_on_is_refused(tls: Tls) -> None:
+    dialled = TlsSession(tls.server, to=None)
+    dialled.handshake(announced_hello(16_000))
+    with pytest.raises(ConnectionError, match="exceeds 32 KiB"):
+        for _ in range(6_000):
+            dialled.handshake(b"\x16\3\1\0\1\0")

@@ -23,7 +23,7 @@ from lanyinglog.net.accept import HANDSHAKE_GRACE_S
 from lanyinglog.net.sockets import has_closed
 from lanyinglog.net.tls.context import PublicTls, Tls, client_context
 from lanyinglog.net.tls.stream import encrypted
-from lanyinglog.session.handshakes import SLOTS_MIN, handshake_limiter
+from lanyinglog.session.handshakes import SLOTS_MAX, SLOTS_MIN, handshake_limiter
 from lanyinglog.session.listener import serve_clients
 
 pytestmark = pytest.mark.trio
@@ -72,9 +72,9 @@ def limit_files(monkeypatch: pytest.MonkeyPatch, files_max: int) -> None:
     ("connections_max", "files_max", "clients", "slots"),
     [
         pytest.param(8, 20_000, 0, 1_024, id="few connections"),
-        pytest.param(25_000, 524_288, 25_000, 25_000, id="many connections"),
-        pytest.param(25_000, resource.RLIM_INFINITY, 0, 25_000, id="no limit on files"),
-        pytest.param(25_000, 20_000, 0, 2_500, id="fewer files than connections"),
+        pytest.param(25_000, 524_288, 25_000, SLOTS_MAX, id="many connections"),
+        pytest.param(25_000, resource.RLIM_INFINITY, 0, SLOTS_MAX, id="no limit on files"),
+        pytest.param(25_000, 10_000, 0, 1_250, id="fewer files than connections"),
         pytest.param(25_000, 20_000, 12_000, 1_000, id="clients hold some files"),
         pytest.param(1_000, 1_024, 990, SLOTS_MIN, id="clients hold nearly all files"),
     ],

@@ -16,6 +16,13 @@ RECORD_BYTES_MAX = 1 << 14
 """The maximum plaintext size of a TLS record."""
 OVERHEAD_BYTES_MAX = 2 * RECORD_BYTES_MAX
 """More consecutive bytes than this without application data count as a flood: each key update costs CPU time."""
+HELLO_BYTES_MAX = 1 << 14
+"""The longest hello of a client. OpenSSL takes memory for the length that a hello announces, up to 128 KiB."""
+HANDSHAKE_BYTES_MAX = 1 << 15
+"""The most that a client may send without finishing its handshake: its hello, perhaps twice, and its certificates."""
+_HANDSHAKE_RECORD = 22
+_HEADERS_BYTES = 9
+"""A record's type, version and length, and then its first message's type and length."""
 
 
 class TlsSession:
@@ -31,6 +38,7 @@ class TlsSession:
 
             to = idna.encode(to, uts46=True).decode()
         self._overhead_bytes = 0
+        self._headers, self._handshake_bytes = b"", 0
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=to is None, server_hostname=to)
         self.is_open = False
@@ -42,6 +50,9 @@ class TlsSession:
         """Goes on with the handshake, and returns what to send, perhaps nothing. ``arrived`` is None at first, and
         empty if the other end has closed."""
         if arrived:
+            if self._tls.server_side:
+                self._check_hello(arrived)
+                self._handshake_bytes += len(arrived)
             self._incoming.write(arrived)
         elif arrived is not None:
             self._incoming.write_eof()
@@ -49,8 +60,19 @@ class TlsSession:
             self._tls.do_handshake()
             self.is_open = True
         except ssl.SSLWantReadError:
-            pass  # it is the other end's turn
+            if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
+                raise ConnectionError(f"its TLS handshake exceeds {HANDSHAKE_BYTES_MAX >> 10} KiB") from None
         return self._outgoing.read()
+
+    def _check_hello(self, arrived: bytes) -> None:
+        """Raises `ConnectionError` if a client's first bytes announce a hello above `HELLO_BYTES_MAX`."""
+        headers = self._headers = (self._headers + arrived[:_HEADERS_BYTES])[:_HEADERS_BYTES]
+        if len(headers) < _HEADERS_BYTES or headers[0] != _HANDSHAKE_RECORD:
+            return  # OpenSSL says better what else it is
+        if int.from_bytes(headers[3:5]) < 4:
+            raise ConnectionError("its first TLS record is too short for the length of a hello")
+        if int.from_bytes(headers[6:9]) > HELLO_BYTES_MAX:
+            raise ConnectionError(f"its TLS hello exceeds {HELLO_BYTES_MAX >> 10} KiB")
 
     def discard_extra(self) -> int:
         """Discards the bytes that followed the handshake, and returns their count."""
