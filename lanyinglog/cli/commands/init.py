@@ -112,7 +112,7 @@ def _remaining(
 
     if cluster.members[0].client.is_loopback:
         return [output.command("cluster start", cluster.directory), output.command("doctor", cluster.directory)]
-    unpack = "d=$(mktemp -d) && tar -xC $d && sh $d/install.sh; s=$?; rm -r $d; exit $s"
+    unpack = "d=$(mktemp -d) && tar --no-same-owner -xC $d && sh $d/install.sh; s=$?; rm -r $d; exit $s"
     return [
         *(f"tar -cC {shell_word(own)} . | ssh root@{host} '{unpack}'" for own, host in machines),
         f". {shell_word(cluster.directory.absolute() / ENVIRONMENT_FILE)}",
