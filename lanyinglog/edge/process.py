@@ -141,6 +141,7 @@ class EdgeProcess:
             when_cut_off=WhenCutOff.DISCONNECT,
         )
         registry = ClientRegistry(config.limits.connections_max)
+        registry.serves_all_accounts = config.open_network
         return RemoteContext(
             main,
             authenticator,

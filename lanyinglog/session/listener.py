@@ -80,7 +80,7 @@ async def serve_context(
     """Serves all clients that connect to ``listeners`` with an existing ``context``, and runs its tasks, until
     cancelled.
     """
-    server = _Server(context, tls)
+    server = _Server(context, tls, has_secret=secret is not None)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(context.authenticator.run)
         nursery.start_soon(context.authenticator.memberships.run)
@@ -100,8 +100,9 @@ async def serve_context(
 class _Server:
     """Serves each accepted connection, after its TLS handshake if TLS is configured."""
 
-    def __init__(self, context: ServerContext, tls: Tls | None) -> None:
+    def __init__(self, context: ServerContext, tls: Tls | None, *, has_secret: bool) -> None:
         self._context = context
+        self._has_secret = has_secret
         self._tls = tls
         self.handshakes = handshake_limiter(context.limits, context.registry)
 
@@ -109,6 +110,8 @@ class _Server:
         keep_alive(stream)
         client = ClientInfo(address_of(stream))
         if self._tls is None:
+            client.why_stranger = self._context.registry.why_stranger(stream)
+            client.is_trusted = self._has_secret or not client.why_stranger  # a stranger may still prove the secret
             await serve_session(stream, self._context, client)
             return
         try:

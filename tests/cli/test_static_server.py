@@ -29,6 +29,10 @@ def test_pages_are_for_this_machine(tmp_path: Path) -> None:
         assert b"connect" in get("/lanyinglog.js")[1]
         assert get("/a.html", host="evil.example")[0] == 403, "a name that leads here"
         assert get("/a.html", sec_fetch_site="cross-site")[0] == 403
+        assert get("/a.html", x_forwarded_for="192.0.2.1")[0] == 403
+        for private in ("/.env", "/%2Eenv", "/.git/config", "/prod/ca.key", "/prod/CA.KEY?a.html", "/web.pem"):
+            assert get(private)[0] == 403, private
+        assert get("/.well-known/assetlinks.json")[0] == 404
         with pytest.raises(ProcessError, match=str(port)):
             serve_pages(tmp_path, port, stack)
     with pytest.raises(ConnectionRefusedError):

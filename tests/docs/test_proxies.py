@@ -72,3 +72,4 @@ def test_a_proxy_passes_on_long_tokens_escapes_streams_and_the_end_of_a_client(p
                 assert nodes.closed.get(timeout=WAIT_S) == path, "otherwise a dead worker is handed a message"
         finally:
             nodes.shutdown()
+    assert not [log for log in tmp_path.glob("*.log") if proxy == "nginx" and token[:99] in log.read_text()]

@@ -29,7 +29,8 @@ def _command(proxy: str, directory: Path, sites: Sites) -> list[str]:
             site = site.replace(f"127.0.0.1:762{number}", node if isinstance(node, str) else f"127.0.0.1:{node}")
         site = site.replace("push.example {", f"http://127.0.0.1:{port} {{\nbind 127.0.0.1")
         site = re.sub("ssl_certificate.*", "", site).replace("443 ssl", f"127.0.0.1:{port}")
-        text += re.sub(r"(upstream |//)lanyinglog", rf"\1site{port}", site)
+        site = site.replace("/var/log/nginx", str(directory))
+        text += re.sub(r"(upstream |//|log_format |\.log )lanyinglog", rf"\1site{port}", site)
     if proxy == "caddy":
         file.write_text("{\nadmin off\nauto_https off\n}\n" + text)
         return [proxy, "run", "--adapter", "caddyfile", "--config", str(file)]

@@ -2,7 +2,7 @@
 
 It also serves the JavaScript client at ``/lanyinglog.js`` and its service worker, even while the nodes are down. The
 nodes are configured to allow this server's origins and no others. Like a node with ``web_open``, it serves only
-browsers on this machine, and rejects requests from other sites' pages.
+its own account's browsers, and rejects requests from other sites' pages. It serves no dotfile and no key.
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ from threading import Thread
 from typing import Any
 
 from lanyinglog.cli.local.directory import ProcessError
-from lanyinglog.gateway.http.origin_check import why_refused
+from lanyinglog.gateway.http.origin_check import is_forwarded, why_refused
+from lanyinglog.net.accounts import is_other_account
 
 _SCRIPTS = ("/lanyinglog.js", "/lanyinglog-push.js", "/lanyinglog-sw.js")
+_PRIVATE_SUFFIXES = (".key", ".pem", ".p8", ".p12", ".pfx", ".secret", ".mdb")
 
 
 def serve_pages(directory: Path, port: int, stack: ExitStack) -> Sequence[str]:
@@ -36,13 +38,26 @@ def serve_pages(directory: Path, port: int, stack: ExitStack) -> Sequence[str]:
     return [f"http://{host}:{port}" for host in ("127.0.0.1", "localhost")]
 
 
+def _is_private(path: Path) -> bool:
+    is_hidden = any(part.startswith(".") and part != ".well-known" for part in path.parts)
+    return is_hidden or path.suffix.lower() in _PRIVATE_SUFFIXES
+
+
 class _Handler(SimpleHTTPRequestHandler):
     def send_head(self) -> Any:
-        refusal = why_refused({name.lower(): value for name, value in self.headers.items()})
+        refusal = self._refusal()
         if refusal is None:
             return super().send_head()
         self.send_error(HTTPStatus.FORBIDDEN, explain=refusal)
         return None
+
+    def _refusal(self) -> str | None:
+        headers = {name.lower(): value for name, value in self.headers.items()}
+        if is_forwarded(headers) or is_other_account(self.connection):
+            return "these pages are only for the account that runs dev, and not for a proxy or another account"
+        if _is_private(Path(super().translate_path(self.path)).relative_to(self.directory)):
+            return "dotfiles, keys and data files are not served"
+        return why_refused(headers)
 
     def translate_path(self, path: str) -> str:
         if (name := path.partition("?")[0]) in _SCRIPTS:

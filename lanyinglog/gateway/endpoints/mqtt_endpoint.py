@@ -30,7 +30,8 @@ async def _serve(request: Request) -> None:
         request.context.server.mqtt_refusals.note(RefusedClient(request.client_info.address), refusal)
         raise
     request.context.keepalive.add(client)
-    serve_mqtt(client, ClientInfo(request.client_info.address, is_trusted=False))
+    info = request.client_info
+    serve_mqtt(client, ClientInfo(info.address, is_trusted=False, why_stranger=info.why_stranger))
 
 
 ROUTES = (Route("GET", "/mqtt", Rule.PUBLIC, _serve),)

@@ -33,6 +33,14 @@ _PREFLIGHT = (
     ("access-control-allow-private-network", "true"),
     ("access-control-max-age", "600"),
 )
+_PROXY_HEADERS = frozenset(
+    {"forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"}
+)
+
+
+def is_forwarded(headers: Mapping[str, str]) -> bool:
+    """Whether a proxy has marked the request. Header names are in lower case."""
+    return not _PROXY_HEADERS.isdisjoint(headers)
 
 
 def with_localhost(members: Iterable[str]) -> list[str]:

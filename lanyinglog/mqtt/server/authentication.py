@@ -55,7 +55,7 @@ def grant_for(
     Raises `BadToken`, `Busy` or `NoLeader`.
     """
     if login is None:
-        rights = _rights(connect, client.certificate, authenticator, is_open=is_open).at(client.network)
+        rights = _rights(connect, client, authenticator, is_open=is_open).at(client.network)
     else:
         rights = authenticator.admit_login(connect.user_name or "", login)
     quota = authenticator.quota(rights)
@@ -70,16 +70,15 @@ def grant_for(
             return ClientGrant(ANYONE, rights, quota, may_persist=False)
 
 
-def _rights(
-    connect: ConnectPacket, certificate: Certificate | None, authenticator: Authenticator, *, is_open: bool
-) -> Rights:
+def _rights(connect: ConnectPacket, client: ClientInfo, authenticator: Authenticator, *, is_open: bool) -> Rights:
     if connect.password and (is_token(connect.password) or not connect.user_name):
         return authenticator.admit(connect.password.decode(errors="replace"))
-    if certificate is not None:
-        rights = authenticator.greet(None, certificate)
+    if client.certificate is not None:
+        rights = authenticator.greet(None, client.certificate)
         if not rights.is_known:
             raise NoLeader("this node has to catch up before it knows your permissions: try another node")
         return rights
     if connect.password is not None and connect.user_name and not is_open:  # usually from an unset variable
         raise BadToken("the password is empty: send a token or a login's password, or no user name either")
+    client.check_token(None)
     return OPEN if is_open else authenticator.admit(ANYONE)

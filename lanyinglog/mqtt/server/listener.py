@@ -63,6 +63,8 @@ class MqttListener:
     async def _serve_socket(self, tls: PublicTls | None, stream: trio.SocketStream) -> None:
         keep_alive(stream)
         info = ClientInfo(address_of(stream), is_trusted=False)
+        if self._is_open:
+            info.why_stranger = self.context.registry.why_stranger(stream)
         if tls is None:
             await self._serve(stream, info, self._is_open)
             return

@@ -139,7 +139,8 @@ def welcome(session: ClientSession, request: int, hello: Hello) -> None:
 def _authenticate(session: ClientSession, hello: Hello) -> Rights:
     """Authenticates the client by its ``hello``, and returns its rights. Raises `BadToken` or `Busy`."""
     authenticator, client = session.context.authenticator, session.client
-    if not client.is_trusted:
+    if not client.is_trusted or (client.why_stranger and hello.proof is None):
+        client.check_token(hello.token)
         return authenticator.admit(hello.token)
     if hello.proof is None:
         rights = authenticator.greet(hello.token, client.certificate)
