@@ -179,11 +179,15 @@ async def test_a_token_registers_only_with_providers_that_a_pusher_has(monkeypat
         assert "needs its provider's token" in answer["detail"]
 
 
-async def test_no_app_takes_an_openid_that_the_backend_has_given(monkeypatch) -> None:
+async def test_only_a_backend_gives_an_openid_unless_the_provider_lets_apps(monkeypatch) -> None:
     async def status(user: str, openid: str) -> int:
         return (await port.ask("PUT devices", {"provider": "wechat", "token": openid}, bearer(user)))[0]
 
     async with push_port() as port:
+        assert await status("anna", "new") == 403
+        await port.client.table("push.setup").put("provider.wechat", {"source": "a"})
+        assert await status("anna", "new") == 403
+        await port.client.table("push.setup").put("provider.wechat", {"backend_only": "no"})
         await port.client.push.register("anna", "wechat", "given", wait=0)
         monkeypatch.setattr(imports, "APPLY_S", 0)
         with pytest.raises(Unavailable, match="no pusher"):

@@ -58,8 +58,8 @@ def test_each_text_is_fitted_to_its_type_and_no_number_is_cut(mock):
 
 
 def test_backend_only_is_announced(mock):
-    assert "backend_only" not in create_provider("wechat", mock.settings("wechat")).describe()
-    assert create_provider("wechat", mock.settings("wechat") | {"backend_only": True}).describe()["backend_only"]
+    for settings, announced in (({}, "yes"), ({"backend_only": True}, "yes"), ({"backend_only": False}, "no")):
+        assert create_provider("wechat", mock.settings("wechat") | settings).describe()["backend_only"] == announced
 
 
 def test_no_login_voids_the_token_of_others_and_no_request_prints_it(mock):

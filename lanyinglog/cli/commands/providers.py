@@ -193,7 +193,7 @@ def _add_command(kind: str, found: type[Provider]) -> click.Command:
         settings = {
             own_option.name: _setting(own_option, value)
             for own_option in found.options
-            if (value := given[f"own_{own_option.name}"])
+            if _is_given(own_option, value := given[f"own_{own_option.name}"])
         }
         entry = ProviderEntry(settings, rate, kind=None if name == kind else kind, proxy=proxy)
         _add(pusher, name, found, entry, form, may_replace=replace)
@@ -219,7 +219,16 @@ def _add_command(kind: str, found: type[Provider]) -> click.Command:
     return click.command(kind, cls=Command, help=_summary(kind))(stacked(*options)(_with_pusher(callback)))
 
 
+def _is_given(option: ProviderOption, value: object) -> bool:
+    if option.kind == "switch":
+        return value is not None
+    return bool(value)
+
+
 def _click_option(option: ProviderOption) -> Any:
+    if option.kind == "switch":
+        flags = f"{option.flag}/--no-{option.flag.removeprefix('--')}"
+        return click.option(flags, f"own_{option.name}", default=None, help=option.help)
     is_file = option.kind in ("file", "pem_file")
     return click.option(
         option.flag,

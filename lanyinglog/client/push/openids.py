@@ -23,7 +23,7 @@ class Claim(NamedTuple):
 async def claim_of_app(client: LogAccess, user: str, provider: str, openid: str) -> Claim:
     """Returns the `Claim` under which an app may register ``openid`` for ``user``, or raises `Forbidden`.
 
-    By default it may take what another app has registered, for a change of accounts.
+    It must be the user's already. Only with ``--no-backend-only`` may an app take any that no backend has given.
     """
     key = device_id(provider, openid)
     row = await client.table(TOKENS_TABLE).get(key, linearizable=True)
@@ -31,7 +31,8 @@ async def claim_of_app(client: LogAccess, user: str, provider: str, openid: str)
     if known.get("owner") == owner_row(key, user)["owner"]:
         return Claim(bool(known.get("given")))
     announced = await client.table(SETUP_TABLE).get(provider_key(provider))
-    if known.get("given") or (announced and json_object(announced.value).get(BACKEND_ONLY)):
+    may_take = announced is not None and json_object(announced.value).get(BACKEND_ONLY) == "no"
+    if known.get("given") or not may_take:
         refusal = Forbidden("only the backend can give this OpenID to this user")
         refusal.advice = "register it in the backend, after WeChat's code2Session has named it"
         raise refusal

@@ -73,8 +73,8 @@ async def _key(request: Request) -> Response:
 
 
 async def _register(request: Request) -> Response:
-    """Register a device for the token's user. It is taken from any other user, unless it is an OpenID that the backend
-    has given. Repeat this at each start of the app. A service worker replaces its subscription with the header
+    """Register a device for the token's user. It is taken from any other user, but only the backend gives an OpenID
+    to a user. Repeat this at each start of the app. A service worker replaces its subscription with the header
     Authorization: Device SECRET, and the auth key of the old subscription as previous_auth.
     """
     from lanyinglog.client.push.providers import check_announced

@@ -170,11 +170,12 @@ class ProviderOption:
     """An option of ``lanyinglog provider add``, and a key of the provider's settings: ``key_id`` is ``--key-id``.
 
     The setting of a ``list`` is a list of text, that of a ``flag`` is true, and that of a file is the file's text.
+    A ``switch`` has a second flag that begins with ``--no-``, and its setting is true or false.
     """
 
     name: str
     help: str
-    kind: Literal["text", "list", "flag", "file", "pem_file"] = "text"
+    kind: Literal["text", "list", "flag", "switch", "file", "pem_file"] = "text"
     required: bool = False
 
     @property

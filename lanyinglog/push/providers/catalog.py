@@ -75,7 +75,7 @@ def create_provider(name: str, settings: Mapping[str, Any]) -> Provider:
 def _check_type(option: ProviderOption, value: object) -> None:
     if option.kind == "list":
         fits, wanted = isinstance(value, list) and all(isinstance(item, str) for item in value), "a list of text"
-    elif option.kind == "flag":
+    elif option.kind in ("flag", "switch"):
         fits, wanted = isinstance(value, bool), "true or false"
     else:
         fits, wanted = isinstance(value, str), "text"

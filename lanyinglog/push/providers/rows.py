@@ -19,7 +19,7 @@ from lanyinglog.push.http import json_object
 PROVIDER_PREFIX = "provider."
 FINGERPRINT = "fingerprint"
 BACKEND_ONLY = "backend_only"
-"""In a provider's row, it says that apps may register no device that is not their user's yet."""
+"""In a provider's row, "no" lets an app register an OpenID that is not its user's yet."""
 DEFAULT_CONTACT = "mailto:nobody@example.com"
 """Web Push works with it, so it is none of `Provider.warnings`, for which `doctor` fails."""
 NO_CONTACT = "has the default contact, so a push service can't reach you before it blocks your sends: give --contact"

@@ -49,7 +49,7 @@ class WeChat(MakerWithLogin):
     options = (
         ProviderOption("app_id", "The mini program's AppID, which begins with wx.", required=True),
         ProviderOption("secret_file", "A file with only its AppSecret.", "file", required=True),
-        ProviderOption(BACKEND_ONLY, "Let an app register only an OpenID that its user has already.", "flag"),
+        ProviderOption(BACKEND_ONLY, "Let an app register only an OpenID that its user has already.  [on]", "switch"),
         URL_OPTION,
     )
     forms: ClassVar[Mapping[str, tuple[str, str]]] = {"app_id": (r"wx\w{1,30}", "an AppID, which begins with wx")}
@@ -79,10 +79,10 @@ class WeChat(MakerWithLogin):
 
     def __init__(self, settings: Mapping[str, Any]) -> None:
         super().__init__(settings)
-        self._is_backend_only = bool(settings.get(BACKEND_ONLY))
+        self._is_backend_only = settings.get(BACKEND_ONLY, True)
 
     def describe(self) -> dict[str, str]:
-        return super().describe() | ({BACKEND_ONLY: "yes"} if self._is_backend_only else {})
+        return super().describe() | {BACKEND_ONLY: "yes" if self._is_backend_only else "no"}
 
     def _login(self, now: float) -> HttpRequest:
         """Builds the request for a stable access token.
