@@ -587,6 +587,7 @@ function preferenceFacts({ language, zone, quiet, off, consent, personalise }) {
 function inboxItem(user, { id, title, body, url, created, read, broadcast, category }) {
   const about = make("p", {}, [timeOf(created), read ? t`read` : t`unread`, broadcast && t`broadcast`, category].filter(Boolean).join(", "), ", id ", make("code", {}, id))
   const details = folded(t`Why: what became of it`, () => explain({ user, id }).then(explanationOf))
+  if (title === undefined) return make("li", {}, make("p", {}, t`A personal notification. Only administrators see its text.`), about, details)
   return make("li", {}, words(title, "title"), words(body), url ? linkTo(url) : "", about, details)
 }
 

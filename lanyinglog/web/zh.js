@@ -313,6 +313,7 @@ export default {
   "None: consent is not checked": "不选：不检查用户是否同意",
   "None: write the text here": "不使用：直接填写内容",
   "not finished: {0} waiting": "尚未发完：{0} 条等待中",
+  "A personal notification. Only administrators see its text.": "个人通知，仅管理员可查看其内容。",
   "Not in the inbox": "未进入收件箱",
   "not in the top share": "不在优选范围内",
   "not known": "未知",

@@ -1,6 +1,7 @@
 """A key with ``--campaigns`` allows what the console does. Everywhere else it equals a key without any right."""
 
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -98,3 +99,17 @@ async def test_its_token_is_not_read_only_so_it_is_refused_in_a_url():
 def test_a_rule_cannot_have_it(rule):
     with pytest.raises(lanyinglog.BadRequest, match="give --campaigns to a key"):
         check_rule(rule, {"campaigns": True})
+
+
+@pytest.mark.trio
+async def test_the_content_of_a_personal_notification_needs_admin():
+    content = {"title": "493817", "body": "493817", "url": "/493817", "data": {"code": 493817}, "collapse": "c493817"}
+    personal, broadcast = (lanyinglog.notification_id(time.time_ns() + later) for later in (0, 1))
+    async with push_port() as port:
+        await port.client.table("push.members").put("shoppers.bob", {})
+        await port.client.table("push.inbox").put(f"bob.{personal}", content | {"category": "login"})
+        await port.client.table("push.inbox").put(f"@shoppers.{broadcast}", {"title": "Sale"})
+        staff, admin = [await port.ok("GET user?user=bob", None, bearer("anna", key)) for key in ("campaigns", "admin")]
+    hidden, shown = staff["notifications"]
+    assert hidden.keys() == {"id", "created", "category", "read", "broadcast"} and shown["title"] == "Sale"
+    assert admin["notifications"] == [hidden | content, shown]

@@ -72,9 +72,9 @@ _SUBSCRIPTION = object_of({"endpoint": TEXT, "keys": object_of({"p256dh": TEXT, 
 _ADDRESS = {"provider": TEXT, "token": {"anyOf": [TEXT, _SUBSCRIPTION]}}
 _IMPORTED = body_of({"user": USER_SCHEMA, **_ADDRESS}, zone=_ZONE, language=_LANGUAGE)
 _DEVICE = {"id": DEVICE_SCHEMA, "provider": TEXT, "registered": SECONDS, "seen": SECONDS}
-_ENTRY = {"id": ID_SCHEMA, "title": TEXT, "created": SECONDS, "read": FLAG, "broadcast": FLAG}
+_ENTRY = {"id": ID_SCHEMA, "created": SECONDS, "read": FLAG, "broadcast": FLAG}
 _DEVICES = array_of(object_of({**_DEVICE, "suspended": or_null(TEXT)}, language=_LANGUAGE))
-_ENTRIES = array_of(object_of(_ENTRY, **SHOWN))
+_ENTRIES = array_of(object_of({**_ENTRY, "title": TEXT}, **SHOWN))
 CODED = {"$ref": "#/components/schemas/CodedText"}
 _STEP = object_of({"at": SECONDS, "status": TEXT}, reason=or_null(TEXT), provider=or_null(TEXT), coded=CODED)
 _DELIVERY = object_of(
@@ -129,7 +129,7 @@ SCHEMAS: Mapping[str, Any] = {
         {
             "devices": _DEVICES,
             "preferences": {"$ref": "#/components/schemas/Preferences"},
-            "notifications": _ENTRIES,
+            "notifications": array_of(object_of(_ENTRY, title=TEXT, **SHOWN)),
             "not_in_inbox": array_of({"$ref": "#/components/schemas/Explanation"}),
         }
     ),

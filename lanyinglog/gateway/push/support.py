@@ -6,8 +6,9 @@ A key with ``--admin`` may use them too.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from lanyinglog.access.rights import Rights
 from lanyinglog.client.client import TIMEOUT_S
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import Notification, notification_id
@@ -27,13 +28,17 @@ from lanyinglog.push.reasons import coded
 
 if TYPE_CHECKING:
     from lanyinglog.push.notifications.explanations import Explanation
+    from lanyinglog.push.notifications.inbox import InboxEntry
 
 _USER = replace(USER, text="The user. Required.")
 _CHECKS_OF_PUSH = ("pusher", "provider", "drill")
+_WITHOUT_CONTENT = ("id", "created", "category", "read", "broadcast")
 
 
 async def _user(request: Request) -> Response:
-    """Get any user's devices, without their tokens, preferences, inbox, and what it lacks. It needs --campaigns."""
+    """Get any user's devices, without their tokens, preferences, inbox, and what it lacks. It needs --campaigns, and
+    the content of a personal notification needs --admin.
+    """
     user = request.values[_USER.name]
     if user is None:
         raise BadRequest("name the user with ?user=NAME")
@@ -46,10 +51,18 @@ async def _user(request: Request) -> Response:
         {
             "devices": [device.to_json() for device in await push.devices(user)],
             "preferences": preferences.to_json(),
-            "notifications": [entry.to_json() for entry in entries],
+            "notifications": [_seen_by(request.rights, entry) for entry in entries],
             "not_in_inbox": [explanation.to_json() for explanation in explanations if explanation.id not in in_inbox],
         }
     )
+
+
+def _seen_by(rights: Rights, entry: InboxEntry) -> dict[str, Any]:
+    """What staff with ``rights`` may see of ``entry``. A personal notification may have a login code in any field."""
+    fields = entry.to_json()
+    if rights.admin or rights.everywhere or entry.audience is not None:
+        return fields
+    return {name: value for name, value in fields.items() if name in _WITHOUT_CONTENT}
 
 
 async def _explain_recent(request: Request, user: str, zone: str | None) -> list[Explanation]:
