@@ -1,5 +1,9 @@
 """Audiences: named sets of users, as rows of the members table. An audience exists while it has a member.
 
+A member's row has the ``score``, if any, and when the user ``joined``. That is true in the first row, whose own
+timestamp is then the time, so that no client's clock counts. A row that replaces it has that timestamp. The member of a
+row without ``joined`` has always been there.
+
 `ALL` has no such rows. Its members are the users who have a profile or an index in the users table.
 """
 
@@ -18,11 +22,12 @@ from lanyinglog.format.names import checked_name
 from lanyinglog.format.notifications import compact_json, user_key
 from lanyinglog.format.tables import Row, RowPage
 from lanyinglog.push.names import index_key, profile_key
-from lanyinglog.push.rows import parse_row
+from lanyinglog.push.rows import parse_row, without_none
 
 ALL = "*"
 """Stands for all users. It is no valid name, so no method that takes a name can send to them by mistake."""
-_NO_SCORE = b"{}"
+_JOINS_NOW = b'{"joined":true}'
+_WITHOUT_SCORE = (b"{}", _JOINS_NOW)
 
 
 def check_audience(name: object) -> str:
@@ -47,24 +52,50 @@ def after_audience(audience: str) -> str:
     return f"{audience}/"
 
 
-def member_value(user: str, score: object) -> bytes:
-    """Returns the value of a member's row, which holds the ``score``. Raises `BadRequest` unless ``score`` is None or a
-    finite number.
-    """
+def check_score(user: str, score: object) -> float | None:
+    """Returns ``score`` as a plain number, or None. Raises `BadRequest` unless it is None or a finite number."""
     if score is None:
-        return _NO_SCORE
+        return None
     if isinstance(score, Real | Decimal) and not isinstance(score, bool):
         with suppress(ValueError, OverflowError):  # a signalling NaN, or a huge fraction
             if abs(number := int(score) if isinstance(score, Integral) else float(score)) < 1e300:
-                return compact_json({"score": number})
+                return number
     raise BadRequest(f"the score of {user!r} must be a finite number, not {score!r:.99}")
+
+
+def member_value(score: float | None, stored: Row | None) -> bytes | None:
+    """The value that gives ``score`` to a member whose row is ``stored``, or None if that row needs no change."""
+    if stored is None and score is None:
+        return _JOINS_NOW
+    if stored is None:
+        return compact_json({"score": score, "joined": True})
+    if _score_of(stored) == score:
+        return None
+    return compact_json(without_none(score=score, joined=joined_at(stored) or None))
+
+
+def joined_at(row: Row) -> int:
+    """The timestamp at which the member of ``row`` joined, or 0."""
+
+    def parsed(value: Mapping[str, Any]) -> int:
+        if value["joined"] is True:
+            return row.timestamp
+        return int(value["joined"])
+
+    return parse_row(row, parsed) or 0
 
 
 def member_of(row: Row) -> tuple[str, float | None] | None:
     """The user and score in a row of the members table. None if its key is no user's."""
     if (user := _user_of(row.key.partition(".")[2])) is None:
         return None
-    return user, None if row.value == _NO_SCORE else parse_row(row, _score_in)
+    return user, _score_of(row)
+
+
+def _score_of(row: Row) -> float | None:
+    if row.value in _WITHOUT_SCORE:
+        return None
+    return parse_row(row, _score_in)
 
 
 def _user_of(key: str) -> str | None:

@@ -611,3 +611,31 @@ async def test_a_list_that_may_be_misread_replaces_nobody_unless_confirmed(tmp_p
         assert (await port.ok("GET audiences/all", None, admin))["members"] == 3
         assert warning in (await trio.to_thread.run_sync(run, *words, "--replace", "--yes")).err
         assert (await port.ok("GET audiences/all/members", None, admin))["users"] == {"李明": None}
+
+
+async def test_an_inbox_has_only_the_broadcasts_that_began_after_its_user_joined():
+    async def send(title, **options):
+        id = await client.broadcasts.send("all", title, **options)
+        await one.until(id, lambda info: info.state in ("done", "scheduled"))
+        return id
+
+    async def titles(user):
+        entries = await client.push.inbox(user)
+        assert await client.push.count_unread(user) == len(entries)
+        return "".join(entry.notification.title for entry in entries)
+
+    async with world(["again", "scored", "returns"]) as one:
+        client = one.client
+        one.start_pusher(), one.tasks.start_soon(one.send_jobs)
+        await send("A")
+        await client.audiences.remove("all", ["returns"])
+        users = {"again": None, "scored": 1, "returns": None, "new": None}
+        await client.audiences.add("all", users, replace=True)
+        await client.table(names.MEMBERS_TABLE).put("all.former", {})
+        await send("B")
+        scheduled = await send("C", at=time.time() + 3_600)
+        await client.audiences.add("all", users | {"scored": None, "new": 2, "former": 3, "last": None})
+        one.ahead_s = 3_700
+        await one.until(scheduled, lambda info: info.state == "done")
+        found = {user: await titles(user) for user in (*users, "former", "last")}
+    assert found == {"again": "ABC", "scored": "ABC", "returns": "BC", "new": "BC", "former": "ABC", "last": "C"}

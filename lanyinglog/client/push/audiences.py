@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import NamedTuple, SupportsFloat
 
 import anyio.lowlevel
@@ -18,6 +18,7 @@ from lanyinglog.push.audiences import (
     ALL,
     after_audience,
     check_audience,
+    check_score,
     member_key,
     member_of,
     member_prefix,
@@ -61,21 +62,27 @@ class Audiences:
     async def add(
         self, audience: str, users: Iterable[str] | Mapping[str, SupportsFloat | None], *, replace: bool = False
     ) -> int:
-        """Adds ``users``, or sets their scores. With ``replace``, removes all other members. Returns their number."""
-        values = await _member_rows(check_audience(audience), users)
-        keys = list(values)
+        """Adds ``users``, or sets their scores. With ``replace``, removes all other members. Returns their number.
+
+        A new member's inbox has none of the audience's earlier broadcasts. Adding a member again does not change that.
+        """
+        scores = await _scores_by_key(check_audience(audience), users)
+        keys = list(scores)
         if replace:
             await self._client.table(MEMBERS_TABLE)._announce("audience_replace", audience)
         for at in range(0, len(keys), PAGE_ROWS_MAX):
             part = keys[at : at + PAGE_ROWS_MAX]
-            await self._client.publish_batch([tables.put(MEMBERS_TABLE, key, values[key], None) for key in part])
-        if replace and (removed := await self._remove_all_but(audience, values)) and not values:
+            stored = await self._client.table(MEMBERS_TABLE).get_many(part, linearizable=True)
+            values = {key: member_value(scores[key], stored.get(key)) for key in part}
+            if puts := [tables.put(MEMBERS_TABLE, key, value) for key, value in values.items() if value is not None]:
+                await self._client.publish_batch(puts)
+        if replace and (removed := await self._remove_all_but(audience, scores)) and not scores:
             warn(f"the audience {audience} was replaced by an empty list, which has removed all {removed:,} members")
-        return len(values)
+        return len(scores)
 
     async def remove(self, audience: str, users: Iterable[str]) -> int:
         """Removes ``users``. Returns how many of them were members."""
-        keys, removed = list(await _member_rows(check_audience(audience), users)), 0
+        keys, removed = list(await _scores_by_key(check_audience(audience), users)), 0
         for at in range(0, len(keys), PAGE_ROWS_MAX):
             rows = await self._client.table(MEMBERS_TABLE).get_many(keys[at : at + PAGE_ROWS_MAX], linearizable=True)
             removed += await self._delete(list(rows))
@@ -131,7 +138,7 @@ class Audiences:
             if after is None or (most is not None and count >= most):
                 return AudienceInfo(audience, count, more=after is not None)
 
-    async def _remove_all_but(self, audience: str, kept: Mapping[str, bytes]) -> int:
+    async def _remove_all_but(self, audience: str, kept: Container[str]) -> int:
         table, removed, after = self._client.table(MEMBERS_TABLE), 0, None
         while True:
             page = await table.page(member_prefix(audience), after=after, linearizable=after is None)
@@ -165,7 +172,7 @@ async def leave_all_audiences(client: LogAccess, user: str) -> None:
         await client.publish_batch([tables.delete(MEMBERS_TABLE, key) for key in found[at : at + PAGE_ROWS_MAX]])
 
 
-async def _member_rows(audience: str, users: Users) -> dict[str, bytes]:
+async def _scores_by_key(audience: str, users: Users) -> dict[str, float | None]:
     if isinstance(users, str | bytes) or not isinstance(users, Iterable):
         raise BadRequest(f"users must be a list of names, or map names to scores, not {users!r:.99}")
     if is_data_frame(users):
@@ -173,9 +180,9 @@ async def _member_rows(audience: str, users: Users) -> dict[str, bytes]:
             'users must be names, not a whole DataFrame: pass one column, such as frame["user"], or with scores'
             ' dict(zip(frame["user"], frame["score"]))'
         )
-    rows: dict[str, bytes] = {}
+    scores: dict[str, float | None] = {}
     for number, (user, score) in enumerate(users.items() if isinstance(users, Mapping) else ((u, None) for u in users)):
-        rows[member_key(audience, user)] = member_value(user, score)
+        scores[member_key(audience, user)] = check_score(user, score)
         if number % PAGE_ROWS_MAX == 0:  # a node runs this too, for requests over HTTP
             await anyio.lowlevel.checkpoint()
-    return rows
+    return scores

@@ -1,4 +1,4 @@
-"""Reads one user's inbox: the user's own rows, and the broadcasts to the user's audiences."""
+"""Reads one user's inbox: the user's own rows, and the broadcasts to each audience since the user joined it."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from dataclasses import replace
 
 from lanyinglog.client.push.audience_index import FEW_AUDIENCES, audiences_by_user
 from lanyinglog.client.push.log_access import LogAccess
-from lanyinglog.format.notifications import user_key
+from lanyinglog.format.notifications import notification_id, user_key
 from lanyinglog.format.tables import Row
 from lanyinglog.push import names
-from lanyinglog.push.audiences import ALL, is_known
+from lanyinglog.push.audiences import ALL, is_known, joined_at
 from lanyinglog.push.notifications.categories import category_in
 from lanyinglog.push.notifications.inbox import (
     AUDIENCE_PREFIX,
@@ -115,16 +115,20 @@ async def _broadcasts_by_user(
         user: audiences.keys() if indexed is None else audiences.keys() & {ALL, *indexed[user]} for user in users
     }
     keys = {f"{audience}{suffixes[user]}" for user in users for audience in possible[user]}
-    members = set(await client.table(names.MEMBERS_TABLE).get_many(keys))
+    members = await client.table(names.MEMBERS_TABLE).get_many(keys)
+    # A broadcast's id is the time at which it began, also for a scheduled one.
+    first_ids = {key: notification_id(joined_at(row)) for key, row in members.items()}
     if ALL in audiences:
         rows = await client.table(names.USERS_TABLE).get_many(
             [*map(names.profile_key, users), *map(names.index_key, users)]
         )
-        members.update(ALL + suffixes[user] for user in users if is_known(user, rows))
-    found = {
-        user: [entry for name in possible[user] if f"{name}{suffixes[user]}" in members for entry in audiences[name]]
-        for user in users
-    }
+        first_ids.update((ALL + suffixes[user], "") for user in users if is_known(user, rows))
+    found: dict[str, list[InboxEntry]] = {user: [] for user in users}
+    for user, own in found.items():
+        for name in possible[user]:
+            first_id = first_ids.get(f"{name}{suffixes[user]}")
+            if first_id is not None:
+                own += [entry for entry in audiences[name] if entry.id >= first_id]
     personal = [entry for own in found.values() for entry in own if entry.notification.category or entry.languages]
     if not personal:
         return found
