@@ -169,8 +169,9 @@ class AdministrationCalls(ABC):
     async def purge(self, filter: str) -> dict[str, Any]:
         """Makes all existing messages in topics that match ``filter`` unreadable, on all nodes.
 
-        Other topics, seqs and later messages are unaffected. Retention frees the space later. Returns the same as
-        `log_info`. Raises `BadTopic` for an invalid filter.
+        It also drops their pending dead letters, and deletes the topics' retained MQTT messages. Other topics, seqs and
+        later messages are unaffected. Retention frees the space later. Returns the same as `log_info`.
+        Raises `BadTopic` for an invalid filter.
         """
         return await self.ask("topic_purge", filter=check_filter(filter), number=secrets.randbelow(SEQ_MAX) + 1)
 

@@ -57,6 +57,11 @@ def reason_in(headers: Mapping[str, str]) -> str:
     return headers.get("dead-reason", "")
 
 
+def origin_in(headers: Mapping[str, str]) -> tuple[str, int]:
+    """The topic and seq of the message that the dead letter with ``headers`` is a copy of."""
+    return headers.get("dead-topic", ""), int(headers.get("dead-seq", 0))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LetterFilter:
     """Matches the dead letters that meet all conditions which are not None. Raises `BadRequest` or `BadTopic`."""

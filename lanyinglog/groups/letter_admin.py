@@ -7,7 +7,8 @@ to act on. So a dead letter that arrives in between is never part of the selecti
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -15,17 +16,18 @@ import trio
 
 from lanyinglog.errors import BadRequest, Trimmed, UnknownGroup
 from lanyinglog.format.batch import decoded_size
-from lanyinglog.format.dead_letters import LetterFilter, pattern_of, reason_in
+from lanyinglog.format.dead_letters import LetterFilter, origin_in, pattern_of, reason_in
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.format.results import Item
-from lanyinglog.groups.coordinator import GroupCoordinator
+from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator
 from lanyinglog.groups.group_reader import INLINE_BYTES_MAX, PAGE_BYTES_MAX
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import FAILED_MAX, LETTERS_MAX, Group, encode_change
+from lanyinglog.machine.purge import Purged
 from lanyinglog.text.values import parse_time
 from lanyinglog.wire.fields import SEQ_MAX
 
@@ -34,6 +36,8 @@ SEARCH_READS_MAX = 8
 """One page of a search covers up to 8 x 250 dead letters, or 8 x `PAGE_BYTES_MAX`."""
 SEARCH_PATTERNS_MAX = 250
 """A page also ends when it has this many patterns. Each takes up to 800 bytes of its frame."""
+GROUPS_AT_ONCE = 4_096
+"""A purge lets other tasks run after it has looked at this many groups."""
 SPLIT_RANGES_MAX = LETTERS_MAX - 1_024
 """A selection splits the pending dead letters into at most this many ranges. Beyond `LETTERS_MAX` a new dead letter
 pushes the oldest range off the list, so there must be room for redriven messages that fail again."""
@@ -41,10 +45,13 @@ pushes the oldest range off the list, so there must be room for redriven message
 
 @dataclass(slots=True)
 class _SearchPage:
-    """One page of a search, which has examined the dead letters up to the seq ``through``."""
+    """One page of a search, which has examined the dead letters up to the seq ``through``. With ``purged``, it finds
+    only the copies of messages that this hides.
+    """
 
     wanted: LetterFilter
     through: int
+    purged: Purged | None = None
     seqs: list[int] = field(default_factory=list)
     patterns: Counter[str] = field(default_factory=Counter)
 
@@ -61,9 +68,12 @@ class _SearchPage:
         else:
             run = await trio.to_thread.run_sync(DecodedRun, bytes(letter.run))
         headers = run.headers(0)
-        if self.wanted.matches(headers, run.key(0), letter.timestamp):
+        if self.wanted.matches(headers, run.key(0), letter.timestamp) and self._has_wanted_origin(headers):
             self.seqs.append(letter.first_seq)
             self.patterns[pattern_of(reason_in(headers))] += 1
+
+    def _has_wanted_origin(self, headers: Mapping[str, str]) -> bool:
+        return self.purged is None or self.purged.hides(*origin_in(headers))
 
 
 class LetterAdmin:
@@ -144,6 +154,30 @@ class LetterAdmin:
         """Drops those of ``seqs`` that are pending."""
         return await self._change("drop", group, seqs)
 
+    async def drop_purged(self, purged: Purged) -> None:
+        """Drops the pending dead letters of all groups whose messages ``purged`` hides, or which it hides itself."""
+        for number, (name, group) in enumerate(list(self._reader.group_table.items()), 1):
+            if group.letters:
+                with suppress(UnknownGroup):  # it has been removed meanwhile
+                    await self._drop_purged_of(name, purged)
+            if number % GROUPS_AT_ONCE == 0:
+                await trio.lowlevel.checkpoint()
+
+    async def _drop_purged_of(self, group: str, purged: Purged) -> None:
+        term = await self._coordinator.term()
+        through = purged.seq_of(DEAD + group)
+        if through:  # a search can't read these
+            await self._proposer.commit(KIND_GROUP, encode_change("drop", group, 0, through + 1))
+            self._notify(term, group)
+        ends_at = self._reader.last_seq
+        while (following := self._next_pending(group, through)) is not None and following <= ends_at:
+            search = _SearchPage(LetterFilter(), through, purged)
+            async with self._searching:
+                await self._read_on(group, search, term.budget)
+            if search.seqs:
+                await self._change("drop", group, search.seqs)
+            through = search.through
+
     async def _change(self, verb: str, name: str, seqs: Sequence[int]) -> dict[str, Any]:
         """Redrives or drops (``verb``) the pending dead letters among ``seqs``, and returns how many are ``left``.
 
@@ -162,11 +196,14 @@ class LetterAdmin:
             tickets = [self._proposer.command(KIND_GROUP, encode_change(verb, name, *span)) for span in ranges]
             for ticket in tickets:
                 await ticket.wait()
+        self._notify(term, name)
+        pending = self._known(name).letters
+        return {"left": sum(seq in pending for seq in selected)}
+
+    def _notify(self, term: CoordinatorTerm, name: str) -> None:
         active = term.active(name)
         if active is not None:
             active.notify()
-        pending = self._known(name).letters
-        return {"left": sum(seq in pending for seq in selected)}
 
     def _known(self, name: str) -> Group:
         group = self._reader.group_table.get(name)

@@ -117,10 +117,10 @@ class LogAdmin:
         await self._committed(self._driver.core.configure(changes, trio.current_time()))
         return await self.log_info()
 
-    async def topic_purge(self, filter: str, number: int) -> dict[str, Any]:
+    async def topic_purge(self, filter: str, number: int) -> None:
+        """Hides the messages that match ``filter``. `groups.purge_admin` has the whole operation."""
         self._reader.routes.check_reader(self._reader.name, [check_filter(filter)])
         await self._committed(self._driver.core.purge(Purge(filter, number), trio.current_time()))
-        return await self.log_info()
 
     async def member_add(self, node: str, peer: str) -> dict[str, Any]:
         await self._committed(self._driver.core.add_member(*_checked_member(node, peer), trio.current_time()))

@@ -83,6 +83,10 @@ class Purged:
                     seq = max(seq, self.filters.get(".".join(written), 0))
         return seq
 
+    def hides(self, topic: str, seq: int) -> bool:
+        """Whether the message ``seq`` of ``topic`` is purged."""
+        return 0 < seq <= self.seq_of(topic)
+
     def with_filter(self, pattern: str, seq: int) -> Purged:
         shapes = self._shapes | {_shape(pattern)} if has_wildcard(pattern) else self._shapes
         return Purged({**self.filters, pattern: seq}, shapes)

@@ -105,13 +105,13 @@ def test_a_skipped_message_is_not_called_acknowledged(client):
     assert status_of(client, seq).why == "acknowledged_or_skipped"
 
 
-def test_a_dead_letter_outlasts_its_groups_filter_and_its_message(client):
+def test_a_dead_letter_outlasts_its_groups_filter_but_not_a_purge(client):
     seq = bury(client, "gone")
     client.set_group("gone", filter="other")
     assert status_of(client, seq).why == "dead_letter"
     client.purge("gone")
     fate = client.fate(seq)
-    assert (fate.retained, fate.key, fate.groups[0].why) == (False, None, "dead_letter")
+    assert (fate.retained, fate.key, fate.groups[0].why) == (False, None, "dropped")
 
 
 def test_a_restarted_node_finds_letters_in_the_log_but_not_those_of_a_removed_group():
@@ -153,10 +153,9 @@ def test_the_command_finds_a_key_and_escapes_its_reason(node, client):
 
 
 def test_without_a_match_it_names_the_searches_of_dead_letters_and_delayed_messages(node, client):
-    bury(client, "outlasted")
-    client.purge("outlasted")
     client.publish_later("outlasted", b"x", delay=3_600)
     advised = re.findall(r": lanyinglog (\w+ list .*)", cli(node, "fate --topic outlasted --key 4711").err)
+    bury(client, "outlasted")
     found = [run(*line.replace("GROUP", "outlasted").split()).rows for line in advised]
     assert [len(rows) for rows in found] == [1, 1]
 

@@ -26,7 +26,9 @@ from lanyinglog.diagnostics.holds import advice_for_hold, why_held
 from lanyinglog.diagnostics.reports import LogReport
 from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, Trimmed
 from lanyinglog.format.json_lines import utc_time
+from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.format.routes import MAIN, Routes, in_words
+from lanyinglog.format.topics import key_prefixes, matcher
 from lanyinglog.text import values
 
 _COLUMNS = ("limit", "maximum", "current")
@@ -135,8 +137,9 @@ def _count_younger(client: Client, info: Mapping[str, Any], age_s: int) -> int:
 def purge(filter: str, yes: bool, client: Client, form: str) -> None:
     """Purge the current messages of the topics that match FILTER.
 
-    Nobody can read them afterwards. Other topics and all seqs are unchanged. They stay on disk until retention has
-    passed them. The command says when that will be.
+    Nobody can read them afterwards. It also drops their pending dead letters, and deletes the topics' retained MQTT
+    messages. Other topics and all seqs are unchanged. The messages stay on disk until retention has passed them. The
+    command says when that will be.
     """
     stats = client.topics(filter, limit=_PREVIEW_TOPICS_MAX)
     at_least = "at least " if len(stats) == _PREVIEW_TOPICS_MAX else ""
@@ -148,12 +151,38 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
             escaped_names.check_topics(client, filter)
         except BadTopic as error:  # scripts purge what may be gone already, and must not fail
             output.warn(error.message, form=form)
-    elif not yes:
-        output.confirm(f"Permanently purge {what} from {in_words(logs)}?")
+    if stats and not yes:
+        output.confirm(
+            f"Permanently purge {what} from {in_words(logs)}, with their dead letters and retained messages?"
+        )
+    elif not yes and _has_copies(client, filter):
+        output.confirm(f"Permanently purge the dead letters and retained messages of {filter}?")
     info = client.purge(filter)
     if stats and output.is_table(form):
         output.note(f"purged {what}")
     _print(info | {"erased_by": report_erasure(client, logs, form)}, form)
+
+
+def _has_copies(client: Client, filter: str) -> bool:
+    """Whether topics of ``filter`` have retained messages or pending dead letters, or the client may not know."""
+    matches, [prefix] = matcher([filter], own=True), key_prefixes([filter])
+    try:
+        if any(matches(row.key) for row in client.table(RETAINED_TABLE).scan(prefix.removesuffix("\0"))):
+            return True
+        groups = [group for group in client.ask("groups")["rows"] if group["letters"]]
+        return any(_has_letters(client.log(group.get("log", MAIN)), group["group"], filter) for group in groups)
+    except Forbidden:
+        return True
+
+
+def _has_letters(client: Client, group: str, filter: str) -> bool:
+    after = 0
+    while after is not None:
+        page = client.ask("letters_search", group=group, topic=filter, after=after)
+        if page["seqs"]:
+            return True
+        after = page["after"]
+    return False
 
 
 def _print(info: dict[str, Any], form: str) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 import trio
 
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
-from lanyinglog.errors import BadRequest, ConfigError
+from lanyinglog.errors import BadRequest, Busy, ConfigError, LanyingError
 from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute, Routes
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.driver import Driver
@@ -99,7 +99,7 @@ class _OtherLog:
         self._name = assignment.name
         self._channel_fd = channel_fd
         self._leader = AssignedLeader()
-        self._main: RemoteReader | None = None
+        self._main: RemoteLog | None = None
         self._is_drill: bool | None = None
 
     async def serve(self) -> None:
@@ -119,7 +119,7 @@ class _OtherLog:
         async with open_log(config, setup) as server:
             await server.serve_clients(await self._follow_keys(server.nursery, server.tls))
             refused = dict.fromkeys((*_OF_MAIN, *_OF_LOGINS), self._refuse)
-            server.context.operations = {**server.context.operations, **refused}
+            server.context.operations = {**server.context.operations, **refused, "retained_purge": self._purge_retained}
             server.nursery.start_soon(self._answer_supervisor, server)
             server.nursery.start_soon(self._hand_over, server.driver, server.service.admin)
             await server.wait_for_stop()
@@ -127,14 +127,14 @@ class _OtherLog:
 
     def _all_routes(self) -> Routes:
         """The cluster's routes, as far as this process has heard."""
-        return NO_ROUTES if self._main is None else self._main.routes
+        return NO_ROUTES if self._main is None else self._main.reader.routes
 
     async def _follow_keys(self, nursery: trio.Nursery, tls: Tls | None) -> Authenticator:
         """Starts to follow ``main``, and returns the authenticator for this log's clients."""
         config = self._assignment.config
         credentials = PeerCredentials(config.secret, tls, f"{config.node}-{self._name}")
-        reader = self._main = _MainReader(self._assignment, credentials)
-        main = RemoteLog(reader, config.limits)
+        reader = _MainReader(self._assignment, credentials)
+        main = self._main = RemoteLog(reader, config.limits)
         nursery.start_soon(main.run)
         with trio.move_on_after(KEYS_WAIT_S):
             await reader.wait_state()
@@ -158,6 +158,16 @@ class _OtherLog:
 
     async def _refuse(self, **arguments: object) -> dict[str, Any]:
         raise BadRequest(f"keys, tables and MQTT sessions are in the log main, not in {self._name}")
+
+    async def _purge_retained(self, **arguments: object) -> dict[str, Any]:
+        """Passes the operation ``retained_purge`` to ``main``, which has the retained messages of all logs."""
+        assert self._main is not None
+        try:
+            return await self._main.proposer.operation("retained_purge", **arguments)
+        except BadRequest:  # during a rolling upgrade, main's leader may not know the operation
+            return {}
+        except LanyingError as error:  # its hint would send the client to main
+            raise Busy(f"the log main has not deleted the retained messages yet: {error.message}") from error
 
     async def _answer_supervisor(self, server: LogServer) -> None:
         monitoring = {name: partial(_answer_monitoring, name, server) for name in ("metrics", "why_not_ready")}
