@@ -1,4 +1,6 @@
-"""The operations (`wire.operations`) on delayed batches: list and cancel. Only the leader answers."""
+"""The operations (`wire.operations`) on delayed batches: list, cancel, and remove a user's notifications. Only the
+leader answers.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ import trio
 from sortedcontainers import SortedList
 
 from lanyinglog.errors import Busy, Forbidden
-from lanyinglog.format.batch import SkimmedRun, skim_batch
+from lanyinglog.format.batch import SkimmedRun, encode_batch, encoded_with_owner, parse_batch, skim_batch
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.delayed import CancelOutcome, split_delayed_id
 from lanyinglog.format.message_limits import expanded_bytes
@@ -19,8 +21,9 @@ from lanyinglog.format.notifications import NOTIFY_TOPIC, user_key
 from lanyinglog.format.topics import check_filter, covers, matcher
 from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.log.service import LogService
-from lanyinglog.machine.commands import KIND_CANCEL
-from lanyinglog.machine.delayed import KEY
+from lanyinglog.machine.commands import KIND_CANCEL, KIND_SHORTEN_DELAYED
+from lanyinglog.machine.delayed import KEY, encode_shorten
+from lanyinglog.push.names import COMMANDS_TOPIC
 
 PAGE_ROWS = 500
 """The most rows in a page. A row has a topic of up to 255 bytes, and a page must fit into one frame."""
@@ -82,6 +85,33 @@ class DelayedAdmin:
             return {"others": sum(run[1] for run in _runs_in(batch)) - own}
 
         return await self._page(after, lambda key: next(keys.irange(key, inclusive=(False, True)), None), row_of)
+
+    async def delayed_forget(self, user: str, within: Sequence[str] | None = None) -> dict[str, Any]:
+        """Removes the notifications of ``user`` from all pending batches. Their other messages keep their id and time.
+
+        ``within`` must have the topic on which the caller then asks the pusher to forget the user.
+        """
+        if within is not None and not _are_covered([COMMANDS_TOPIC], within):
+            raise Forbidden(f"only a client that may publish to {COMMANDS_TOPIC} may forget a user")
+        after = None
+        while True:
+            page = await self.delayed_notifications(user, after)
+            for row in page["rows"]:
+                await self._remove_notifications(bytes.fromhex(row["id"]), user_key(user).encode())
+            if not page["more"]:
+                return {}
+            after = page["rows"][-1]["id"]
+
+    async def _remove_notifications(self, key: bytes, user: bytes) -> None:
+        """Shortens or cancels the batch ``key``. It reads the batch again if another call has shortened it first."""
+        while batch := await self._batch(key):
+            rest = await trio.to_thread.run_sync(_without_notifications, batch, user)
+            if rest == batch:
+                return
+            if rest is None:
+                await self._proposer.commit(KIND_CANCEL, key)
+                return
+            await self._proposer.commit(KIND_SHORTEN_DELAYED, encode_shorten(key, before=batch, after=rest))
 
     async def _page(
         self,
@@ -171,6 +201,22 @@ def _search_notifications(batch: bytes, key: bytes) -> tuple[int, bytes]:
             own += keys.count(key)
             checksums.update(map(_user_checksum, keys))
     return own, b"".join(checksums)
+
+
+def _without_notifications(batch: bytes, key: bytes) -> bytes | None:
+    """``batch`` without the notifications that have ``key``, or None if it has no other message."""
+    parsed, runs = parse_batch(batch), list[bytes]()
+    for view in parsed.runs:
+        encoded = batch[view.start : view.stop]
+        if view.topic != NOTIFY_TOPIC:
+            runs.append(encoded)
+            continue
+        run = DecodedRun(encoded)
+        if others := [index for index in range(run.count) if run.key(index) != key]:
+            runs.append(run.picked(others))
+    if not runs:
+        return None
+    return encoded_with_owner(encode_batch(parsed.producer, parsed.number, runs), parsed.sender)
 
 
 def _user_checksum(key: bytes) -> bytes:

@@ -48,6 +48,7 @@ KIND_MQTT_DUTY = 19
 KIND_LOGS = 20
 KIND_REFUSAL = 21
 KIND_AUDIT = 22
+KIND_SHORTEN_DELAYED = 23
 MQTT_KINDS = (KIND_MQTT_UPDATE, KIND_MQTT_DUTY)
 SINCE = {
     KIND_BATCH: levels.LEVEL_MIN,
@@ -70,6 +71,7 @@ SINCE = {
     KIND_LOGS: levels.LOGS_SINCE,
     KIND_REFUSAL: levels.CONDITIONS_SINCE,
     KIND_AUDIT: 14,
+    KIND_SHORTEN_DELAYED: 17,
 }
 """The feature level that each kind of command needs. A new kind needs a new level."""
 _HEAD = struct.Struct("<BBHIQ")

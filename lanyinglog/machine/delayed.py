@@ -9,6 +9,9 @@ receive them with the snapshot.
 A batch delayed by a duration keeps that duration in a second row. The clock that converted it to a due time may have
 been far ahead, in which case the leader uses the duration (`groups.delayed_publisher`).
 
+A batch with notifications can be *shortened*: the leader replaces it with one that lacks those of a forgotten user. The
+number of its messages then falls, and so tells its versions apart.
+
 Publishing and cancelling are both entries, so the order of the log decides a race between them. The outcome of the
 latest batches is kept, so that a cancellation which comes too late, or is retried, can report it.
 """
@@ -45,6 +48,8 @@ MOVED_NS_MAX = 1_000_000
 KEY = struct.Struct(">QQ")
 """When a batch is due (ns since the epoch), and its id, in this order."""
 _DELAY = struct.Struct(">Q")
+_SHORTEN = struct.Struct(f">{KEY.size}sI")
+"""The key of a batch, and the number of messages that it must still have."""
 _OF_DELAY = b"d"
 """The suffix of a batch's key for the row that holds its delay."""
 _OUTCOME = struct.Struct(">QQ")
@@ -82,6 +87,7 @@ class DelayedBatches:
         self.notifying: dict[bytes, bytearray] = {}
         """The batches that have notifications, by key. Each value is a cache for `groups.delayed_admin`, and no part of
         the replicated state."""
+        self._counts: dict[bytes, int] = {}  # the messages of each batch that is `notifying`, or was shortened
         self.outcomes: OrderedDict[bytes, int] = OrderedDict()
         """The first seq of each batch that was published lately, or 0 if it was cancelled. The oldest is first."""
         self._ordinal = 0  # of the newest outcome
@@ -160,6 +166,7 @@ class DelayedBatches:
             return
         if any(run[0] == NOTIFY_TOPIC for run in skimmed[2]):
             self.notifying[key] = bytearray()
+            self._counts[key] = _count_in(batch)
         owner = owner_of(batch, skimmed[2])
         if owner:
             tables = {}
@@ -167,6 +174,12 @@ class DelayedBatches:
                 tables = {run.table: None for _, run in parse_changes(batch, skimmed[2]) if any(run.values)}
             self.owned[key] = OwnedBatch(owner, tuple(tables))
             self._count(self.owned[key], len(batch), 1)
+
+    def _forget_content(self, key: bytes, size: int) -> None:
+        self.notifying.pop(key, None)
+        self._counts.pop(key, None)
+        if key in self.owned:
+            self._count(self.owned.pop(key), size, -1)
 
     def _count(self, batch: OwnedBatch, size: int, step: int) -> None:
         add_held(self.held, batch.owner, step)
@@ -196,6 +209,30 @@ class DelayedBatches:
         self.note_outcome(body, 0, at.level)
         return 1
 
+    def shorten(self, body: bytes, at: ApplyContext) -> int:
+        """Applies a command that replaces a batch with a part of it (`encode_shorten`). Returns 1, or 0 if the batch
+        is gone or has been shortened meanwhile.
+        """
+        if len(body) < _SHORTEN.size:
+            raise BadRequest("malformed delayed batch")
+        key, count_before = _SHORTEN.unpack_from(body)
+        batch = body[_SHORTEN.size :]
+        if not 0 < _count_in(batch) < count_before:
+            raise BadRequest("malformed delayed batch")
+        if key not in self.notifying or self._counts[key] != count_before:
+            return 0
+        self._forget_content(key, self.sizes[key])
+        self.bytes += len(batch) - self.sizes[key]
+        self.sizes[key] = len(batch)
+        self._fresh[key] = batch
+        self._note_content(key, batch)
+        self._counts[key] = _count_in(batch)
+        return 1
+
+    def is_current(self, key: bytes, batch: bytes) -> bool:
+        """Whether ``batch``, which was read under ``key``, has not been shortened since."""
+        return key not in self._counts or self._counts[key] == _count_in(batch)
+
     def note_outcome(self, key: bytes, first_seq: int, level: int) -> None:
         """Remembers that a batch was published from ``first_seq`` on, or cancelled if that is 0."""
         if level < DELAY_OUTCOMES_SINCE:
@@ -212,9 +249,7 @@ class DelayedBatches:
         if size is None:
             return False
         self.bytes -= size
-        self.notifying.pop(key, None)
-        if key in self.owned:
-            self._count(self.owned.pop(key), size, -1)
+        self._forget_content(key, size)
         self._fresh[key] = None
         if self.delays.pop(key, None) is not None:
             self._fresh[key + _OF_DELAY] = None
@@ -260,6 +295,19 @@ class DelayedBatches:
 
 def _with_suffix(rows: Mapping[bytes, bytes], suffix: bytes) -> Iterator[tuple[bytes, bytes]]:
     return ((key[: KEY.size], row) for key, row in rows.items() if key[KEY.size :] == suffix)
+
+
+def _count_in(batch: bytes) -> int:
+    """The number of messages in ``batch``, or 0 if it is malformed."""
+    skimmed = skim_batch(batch, 0, len(batch))
+    if skimmed is None:
+        return 0
+    return sum(count for _, count, _, _ in skimmed[2])
+
+
+def encode_shorten(key: bytes, *, before: bytes, after: bytes) -> bytes:
+    """The body of a command that replaces the batch ``before``, which waits under ``key``, with ``after``."""
+    return _SHORTEN.pack(key, _count_in(before)) + after
 
 
 def encode_delay(due_ns: int, id: int, batch: bytes) -> bytes:

@@ -27,6 +27,7 @@ from lanyinglog.machine.commands import (
     KIND_PURGE,
     KIND_SETTINGS,
     KIND_SETTLEMENT,
+    KIND_SHORTEN_DELAYED,
     KIND_TRIM,
     KIND_UPKEEP,
     MQTT_KINDS,
@@ -63,7 +64,12 @@ PARTS: Sequence[tuple[bytes, type[Part], Mapping[int, Callable[[Any, bytes, Appl
     (
         b"s",
         DelayedBatches,
-        {KIND_DELAY: DelayedBatches.put, KIND_DELAY_FOR: DelayedBatches.put_for, KIND_CANCEL: DelayedBatches.cancel},
+        {
+            KIND_DELAY: DelayedBatches.put,
+            KIND_DELAY_FOR: DelayedBatches.put_for,
+            KIND_CANCEL: DelayedBatches.cancel,
+            KIND_SHORTEN_DELAYED: DelayedBatches.shorten,
+        },
     ),
     (b"u", Access, {KIND_ACCESS: Access.change, KIND_UPKEEP: Access.keep_up}),
     (MQTT_PART, MqttSessions, {}),

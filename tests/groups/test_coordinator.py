@@ -54,7 +54,7 @@ def stub(**members: Any) -> Any:
 
 def delayed_with(due: Callable[..., list[bytes]], *keys: bytes) -> SimpleNamespace:
     """Delayed batches without deadlines of their own."""
-    return SimpleNamespace(due=due, sizes=dict.fromkeys(keys, 1), delays={})
+    return SimpleNamespace(due=due, sizes=dict.fromkeys(keys, 1), delays={}, is_current=lambda *_: True)
 
 
 async def test_a_worker_keeps_the_open_messages_of_a_transaction_that_the_log_finds_lost() -> None:

@@ -1,4 +1,6 @@
-"""The search for one user's delayed notifications reads nobody else's batch twice, and no plain message at all."""
+"""The search for one user's delayed notifications reads nobody else's batch twice, and no plain message at all.
+Forgetting a user removes just those.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +8,13 @@ import os
 from unittest import mock
 
 import pytest
+import trio
 from support.encoded_runs import OutgoingMessage, encode_run
 from support.log_cluster import log_cluster
 
-from lanyinglog.format.batch import encode_batch
+from lanyinglog.errors import Forbidden
+from lanyinglog.format.batch import encode_batch, encoded_with_owner, parse_batch
+from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.notifications import NOTIFY_TOPIC, user_key
 from lanyinglog.groups import delayed_admin
 from lanyinglog.machine.commands import KIND_CANCEL, KIND_DELAY
@@ -45,3 +50,28 @@ async def test_a_search_reads_only_new_notifications_and_those_of_its_user(autoj
         restarted = DelayedBatches()
         restarted.load({key: service.reader.delayed_batch(key) for key in service.reader.delayed.sizes})
         assert restarted.notifying.keys() == service.reader.delayed.notifying.keys()
+
+
+@pytest.mark.trio
+async def test_users_who_are_forgotten_at_once_leave_a_batch_with_its_other_messages_and_owner(autojump_clock):
+    def run_of(topic, *keys):
+        return encode_run(topic, [OutgoingMessage(b"{}", key=key) for key in keys])
+
+    runs = [run_of("orders", b"anna"), run_of(NOTIFY_TOPIC, b"anna", b"cleo", b"ben"), run_of(NOTIFY_TOPIC, b"anna")]
+    batch, key = encoded_with_owner(encode_batch(os.urandom(16), 1, runs), "token:web:dora"), KEY.pack(DUE_NS, 1)
+    async with log_cluster(1) as cluster:
+        service = cluster.leader.service
+        admin = delayed_admin.DelayedAdmin(service, mock.AsyncMock())
+        await service.proposer.commit(KIND_DELAY, encode_delay(DUE_NS, 1, batch))
+        with pytest.raises(Forbidden):
+            await admin.delayed_forget("cleo", within=[">", NOTIFY_TOPIC])
+        async with trio.open_nursery() as tasks:
+            for user in ("anna", "ben"):
+                tasks.start_soon(admin.delayed_forget, user, ["$push.>"])
+        rest = parse_batch(service.reader.delayed_batch(key))
+        assert service.reader.delayed.held_bytes == {"token:web:dora": len(rest.encoded)}
+    decoded = [DecodedRun(rest.encoded[run.start : run.stop]) for run in rest.runs]
+    assert [(run.topic, run.count, run.key(0)) for run in decoded] == [
+        ("orders", 1, b"anna"),
+        (NOTIFY_TOPIC, 1, b"cleo"),
+    ]

@@ -7,27 +7,29 @@ from collections.abc import Iterator
 from sortedcontainers import SortedDict
 from support.encoded_runs import OutgoingMessage, encode_run
 
-from lanyinglog.errors import BadRequest, Lost
+from lanyinglog.errors import BadBatch, BadRequest, Lost
 from lanyinglog.format.batch import encode_batch
+from lanyinglog.format.notifications import NOTIFY_TOPIC
 from lanyinglog.format.results import Stored
 from lanyinglog.machine.commands import (
     KIND_CANCEL,
     KIND_DELAY,
     KIND_LEVEL,
+    KIND_SHORTEN_DELAYED,
     KIND_TRANSACTION,
     encode_entry,
     join_transaction,
 )
-from lanyinglog.machine.delayed import DUE_BYTES, KEY, encode_delay
+from lanyinglog.machine.delayed import DUE_BYTES, KEY, encode_delay, encode_shorten
 from lanyinglog.machine.feature_level import FeatureLevel, encode_level
 from lanyinglog.machine.state_machine import Result, StateMachine
 from lanyinglog.machine.transaction import Preconditions
 
 
 class Log:
-    def __init__(self) -> None:
+    def __init__(self, level: int = FeatureLevel.KNOWN) -> None:
         self.machine = StateMachine()
-        self.give(KIND_LEVEL, encode_level(FeatureLevel.KNOWN, "1.0"))
+        self.give(KIND_LEVEL, encode_level(level, "1.0"))
 
     def give(self, kind: int, body: bytes) -> Result:
         [result] = self.machine.apply(self.machine.applied + 1, encode_entry(1, [(kind, body)])).results
@@ -142,3 +144,33 @@ def test_what_is_due_comes_in_order_and_in_small_parts() -> None:
     assert delayed.due(300) == [KEY.pack(100, 9)]
     log.give(KIND_CANCEL, KEY.pack(100, 9))
     assert delayed.due(300) == [KEY.pack(200, 9)], "a large one goes alone"
+
+
+def _notifying(count: int) -> bytes:
+    return encode_batch(bytes(16), 1, [encode_run(NOTIFY_TOPIC, [OutgoingMessage(b"x")] * count)])
+
+
+def test_a_batch_is_shortened_only_from_its_current_version_also_after_a_restart() -> None:
+    log, key = Log(), KEY.pack(500, 7)
+    one, two, three = map(_notifying, (1, 2, 3))
+    log.give(KIND_DELAY, encode_delay(500, 7, three))
+    log.give(KIND_SHORTEN_DELAYED, encode_shorten(key, before=three, after=two))
+    rows, restarted = log.machine.take_checkpoint().rows, Log()
+    restarted.machine.load(log.machine.applied, [(name, row) for name, row in rows.items() if row is not None])
+    for each in (log, restarted):
+        delayed = each.machine.delayed
+        assert delayed.is_current(key, two) and not delayed.is_current(key, three)
+        each.give(KIND_SHORTEN_DELAYED, encode_shorten(key, before=three, after=one))
+        assert (delayed.bytes, delayed.fresh(key)) == (len(two), None)
+        each.give(KIND_SHORTEN_DELAYED, encode_shorten(key, before=two, after=one))
+        assert (delayed.bytes, delayed.fresh(key)) == (len(one), one)
+        each.give(KIND_CANCEL, key)
+        each.give(KIND_SHORTEN_DELAYED, encode_shorten(key, before=two, after=one))
+        assert (delayed.bytes, list(delayed.sizes)) == (0, [])
+
+
+def test_a_command_that_shortens_nothing_or_comes_below_its_level_is_refused() -> None:
+    key, one, two = KEY.pack(500, 7), _notifying(1), _notifying(2)
+    for body in (b"", encode_shorten(key, before=two, after=two), encode_shorten(key, before=two, after=b"junk")):
+        assert isinstance(Log().give(KIND_SHORTEN_DELAYED, body), BadRequest)
+    assert isinstance(Log(16).give(KIND_SHORTEN_DELAYED, encode_shorten(key, before=two, after=one)), BadBatch)

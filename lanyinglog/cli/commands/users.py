@@ -112,7 +112,7 @@ def prefer(
 def forget(user: str, yes: bool, client: Client, form: str) -> None:
     """Delete the devices, preferences, inbox, history and MQTT login of USER, and leave all audiences and rooms.
 
-    It cancels the user's delayed notifications, and names those that share a batch with other messages.
+    It cancels the user's delayed notifications. Other messages of their batches are still published.
     The data stays on disk until retention has passed it. The command says when that will be.
     """
     with suppress(Forbidden):  # the right to forget does not include the right to read
