@@ -34,7 +34,9 @@ def check_usage(limits: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
                 if holder["user"] is None
                 else f"{holder['user']} of key {holder['key']} holds"
             )
-            options = () if holder["user"] is None else ("--user", holder["user"])
+            options = ["--shared", "delete"]
+            if holder["user"] is not None:
+                options += ["--user", holder["user"]]
             advice = f"if that is abuse, remove it: {command('key free', holder['key'], options=options)}"
             if holder["user"] is not None and "MQTT" not in unit:
                 advice += "; a program of your own needs a key of its own, with --backend"

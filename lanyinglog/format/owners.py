@@ -49,7 +49,7 @@ def key_and_user(owner: str, keys: Container[str] = ()) -> tuple[str, str]:
 
 
 class SharedRows(StrEnum):
-    """What freeing an owner does with its rows that others use too."""
+    """What freeing an owner does with its rows that are not the user's own, and so may be used by others."""
 
     KEEP = "keep"
     DISOWN = "disown"

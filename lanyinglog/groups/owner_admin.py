@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from heapq import nlargest
 from operator import itemgetter
 from typing import Any
 
 import trio
 
-from lanyinglog.access.shared_rows import room_row_test
-from lanyinglog.errors import BadRequest, Busy, Conflict
+from lanyinglog.access.shared_rows import own_row_test
+from lanyinglog.errors import BadRequest, Busy, Conflict, StorageFull
 from lanyinglog.format.batch import RunParts, encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.conditions import Condition, encode_conditions
 from lanyinglog.format.owners import SharedLimit, SharedRows, is_owner, key_and_user
@@ -60,13 +60,14 @@ class OwnerAdmin:
         """Removes some of what ``owner`` holds, and counts it. Unless ``after`` is null, call it again with that.
 
         Sessions go first, and delayed batches before rows, because their wills and puts would make new rows.
-        ``keep`` names groups that stay, and tables whose rows are `SharedRows`, like those of rooms.
+        ``shared`` says what becomes of the rows that are not the user's own (`own_row_test`). ``keep`` names groups
+        that stay, and tables of which no row is deleted.
         """
         if not is_owner(owner):
             raise BadRequest(f"an owner is token:KEY:USER or anyone, not {owner!r:.99}")
-        if shared not in (None, *SharedRows) or (keep and shared == SharedRows.DELETE):
-            raise BadRequest(f"shared must be keep, disown, or delete if nothing is to be kept, not {shared!r}")
-        mode, keep = SharedRows(shared or SharedRows.KEEP), keep or ()
+        if shared not in (None, *SharedRows):
+            raise BadRequest(f"shared must be keep, disown or delete, not {shared!r}")
+        mode, keep = SharedRows(shared or SharedRows.DISOWN), keep or ()
         await self._proposer.newest_seq()
         ends_at, freed = trio.current_time() + FREE_S, Counter[str]()
         groups_before = self._reader.machine.groups.held[owner]
@@ -87,25 +88,33 @@ class OwnerAdmin:
         from_table, _, key = (after or "").partition("\0")
         for table in sorted(name for name in await self._reader.tables.tables_of(owner) if name >= from_table):
             next_key: str | None = key if table == from_table else ""
-            is_shared = (lambda _: True) if table in keep else room_row_test(owner, table, self._reader.access.keys)
+            is_deleted = self._deletion_test(owner, table, mode, keep)
             while next_key is not None:
                 if trio.current_time() >= ends_at and (table, next_key) != (from_table, key):
                     return _answer(freed, f"{table}\0{next_key}")
                 page = await self._reader.tables.scan_owned(
                     table, owner, after=next_key.encode(), limit=DELETES_WHEN_FULL_MAX
                 )
-                kept = {row.key: row for row in page.rows if mode != SharedRows.DELETE and is_shared(row.key)}
+                kept = {row.key: row for row in page.rows if not is_deleted(row.key)}
                 try:
                     freed["rows"] += await self._delete(
                         table, [row.key.encode() for row in page.rows if row.key not in kept]
                     )
-                    if kept and mode == SharedRows.DISOWN:
+                    if kept and mode != SharedRows.KEEP:
                         await self._disown(table, list(kept.values()))
                     freed["shared_rows"] += len(kept)
                     next_key = page.after
                 except (Busy, Conflict):  # a full disk takes one batch of deletes at a time
                     await trio.sleep(RETRY_S)
         return _answer(freed, None)
+
+    def _deletion_test(self, owner: str, table: str, mode: SharedRows, keep: Container[str]) -> Callable[[str], bool]:
+        """Returns a test of whether a row that ``owner`` holds in ``table``, given by its key, is to be deleted."""
+        if table in keep:
+            return lambda row: False
+        if mode == SharedRows.DELETE:
+            return lambda row: True
+        return own_row_test(owner, table, self._reader.access.keys)
 
     def _removals(
         self, owner: str, owned: Iterator[int], group_names: list[str], delayed_keys: list[bytes]
@@ -138,7 +147,11 @@ class OwnerAdmin:
         """
         values, keys = [row.value for row in rows], [row.key.encode() for row in rows]
         run = encode_in_parts(table_topic(table), values, keys, [row.headers for row in rows])
-        await self._write(run, encode_conditions([Condition(table, row.key, row.seq) for row in rows]))
+        try:
+            await self._write(run, encode_conditions([Condition(table, row.key, row.seq) for row in rows]))
+        except StorageFull as full:
+            advice = "free with --shared keep or --shared delete, which write no row"
+            raise StorageFull(f"the shared rows of {table} can't be disowned: {full.message}; {advice}") from full
 
     async def _write(self, run: RunParts, conditions: bytes = b"") -> None:
         batch = parse_batch(encode_batch(secrets.token_bytes(16), 1, [run], conditions=conditions))

@@ -110,10 +110,19 @@ def test_all_that_a_user_leaves_is_listed_and_freed_and_nothing_else(site, where
         assert site.held(user).items() >= counted.items()
         assert site.run("key", "free", "web", f"--user={user}").code != 0, "it asks first"
         (freed,) = site.run("key", "free", "web", f"--user={user}", "--yes").rows
-        assert freed == {"key": "web", "user": user, "rows": 5, "delayed": 2, "groups": 2, "sessions": 1}
+        assert freed == {
+            "key": "web",
+            "user": user,
+            "rows": 2,
+            "shared_rows": 3,
+            "delayed": 2,
+            "groups": 2,
+            "sessions": 1,
+        }
         assert site.held(user).keys() == {"producers"}
         assert site.held(other).items() >= {"tables": 1, "delayed batches": 1}.items()
-        assert len(client.table(table).page().rows) == 1
+        assert len(client.table(table).page().rows) == 4
+        assert client.table("mqtt.retained").get(f"user.{user}.kept") is None
 
 
 @pytest.mark.parametrize("where", ["node", "edge"])
@@ -140,8 +149,8 @@ def test_doctor_names_a_user_who_holds_much_and_the_command_that_frees_it(site):
         assert isinstance(client.ask(Publish(batch(*(f"$table.notes.t{number}" for number in range(300))))), Acked)
     (found,) = findings()
     assert found["found"] == "greedy of key web holds 300 of the log's 1,000 tables"
-    assert f"lanyinglog key free --dir {site.directory} --user greedy web" in found["advice"]
-    assert site.run("key", "free", "web", "--user=greedy", "--yes").rows[0]["rows"] == 300
+    assert f"lanyinglog key free --dir {site.directory} --shared delete --user greedy web" in found["advice"]
+    assert site.run("key", "free", "web", "--user=greedy", "--shared=delete", "--yes").rows[0]["rows"] == 300
     assert not findings()
 
 
@@ -165,8 +174,16 @@ def test_a_group_is_an_end_users_only_while_its_key_is_for_end_users(site):
 def test_a_name_that_needs_escaping_is_freed_by_its_plain_spelling(site):
     with site.connect(site.node, "李娜") as client:
         assert isinstance(client.ask(Publish(batch("$table.notes.names"))), Acked)
-    freed = site.run("key", "free", "web", "--user=李娜", "--yes", "--format=table")
+    freed = site.run("key", "free", "web", "--user=李娜", "--shared=delete", "--yes", "--format=table")
     assert "removed 1 rows" in freed.out.decode() + freed.err and "%E6%9D%8E%E5%A8%9C" in freed.err
+
+
+def test_a_table_that_is_kept_loses_no_row_although_shared_ones_are_deleted(site):
+    with site.connect(site.node, "keeper") as client:
+        assert isinstance(client.ask(Publish(batch("$table.notes.kept", "$table.notes.lost"))), Acked)
+    (freed,) = site.run("key", "free", "web", "--user=keeper", "--shared=delete", "--keep=notes.kept", "--yes").rows
+    assert (freed["rows"], freed["shared_rows"]) == (1, 1) and "tables" not in site.held("keeper")
+    assert len(site.run("table", "list", "notes.kept").rows) == 1
 
 
 def test_a_right_with_the_user_in_the_tables_name_is_told_where_it_belongs(site):

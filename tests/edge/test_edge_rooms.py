@@ -178,8 +178,8 @@ def test_freeing_a_teacher_leaves_the_class_and_what_is_to_be_kept(school, last,
     ]
     assert http(school.webs["edge"], "/v1/messages", json.dumps(changes).encode(), school.token(user))[0] == 200
     assert "no table or group 'wki'" in free("--keep=wki").err
-    assert free("--keep=wiki").rows[0].items() >= {"rows": 3, "shared_rows": 4}.items()
-    assert free(f"--shared={last}").rows[0]["rows"] == (1 if members else 4)
+    assert free("--keep=wiki", "--shared=keep").rows[0].items() >= {"rows": 3, "shared_rows": 4}.items()
+    assert free(f"--shared={last}").rows[0]["rows"] == (0 if members else 4)
     assert free("--shared=delete").rows[0]["rows"] == 0
     assert backend.rooms.members(room) == members
     assert bool(backend.table("hidden").get(f"{room}.9")) == bool(members)

@@ -9,7 +9,6 @@ import trio
 from support.memory_service import MemoryLogService
 
 from lanyinglog.access.due_writes import DueWrites
-from lanyinglog.access.shared_rows import room_row_test
 from lanyinglog.errors import NoLeader
 from lanyinglog.format import rooms
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch, with_owner
@@ -58,19 +57,6 @@ async def test_without_a_leader_of_main_nothing_is_cancelled_and_plain_rights_go
         await refusal("token:web:anna", "room.left.chat", newest_seq=trio.sleep_forever)
 
 
-@pytest.mark.parametrize(
-    ("table", "of_room", "own"),
-    [
-        ("push.rooms", [*rooms.membership_keys("7", "ben")], [*rooms.membership_keys("a", "7"), "damaged"]),
-        ("boards", ["a", "a.1", "7.1"], ["a.7", "7.7"]),
-        ("mqtt.retained", ["room.a.topic"], ["room.a.state.7", "user.7", "other.a"]),
-        ("notes", [], ["a.1"]),
-    ],
-)
-def test_a_row_is_its_rooms_unless_it_has_the_name_of_the_user(table, of_room, own):
-    assert list(filter(room_row_test("token:replaced:7", table, {"web": KEY}), of_room + own)) == of_room
-
-
 @pytest.mark.trio
 @pytest.mark.parametrize("room", ["a", "a" * rooms.ROOM_BYTES_MAX], ids=["shortest", "longest"])
 async def test_a_due_batch_waits_for_exactly_the_leaders_newest_membership(autojump_clock, room):
@@ -93,9 +79,3 @@ async def test_a_due_batch_waits_for_exactly_the_leaders_newest_membership(autoj
 async def test_a_will_outlasts_the_removal_of_its_key():
     will = batch_of(("room.a.gone", b"v", None)).encoded
     assert not await DueWrites(MemoryLogService().reader).has_lost_room("token:replaced:anna", will)
-
-
-@pytest.mark.parametrize(("table", "expected"), [("votes", True), ("scores", False)])
-def test_only_a_right_to_write_makes_a_row_its_rooms(table, expected):
-    key = Key("x", table_read=("scores:{room}",), table_write=("votes:{room}",), rooms=True)
-    assert room_row_test("token:web:anna", table, {"web": key})("7b.1") == expected

@@ -52,7 +52,7 @@ def erase_a_person(deployment: Deployment) -> None:
 
     run(f"key revoke web --user {name}")
     [forgotten] = run(f"user forget {name} --yes")
-    run(f"key free web --user {name} --shared disown --yes")
+    run(f"key free web --user {name} --yes")
     run(f"log purge user.{escaped}.> --yes")
 
     require(bool(forgotten["erased_by"]), "`user forget` names no time of erasure")

@@ -19,6 +19,11 @@ from lanyinglog.machine.tokens.access import check_name
 
 _COLUMNS = ("limit", "used", "max", "key", "user", "held")
 _FREED = {"rows": "rows", "delayed": "delayed batches", "groups": "consumer groups", "sessions": "MQTT sessions"}
+_SHARED_FATES = {
+    SharedRows.KEEP: "stay, and still count as the user's",
+    SharedRows.DISOWN: "stay, and then belong to nobody",
+    SharedRows.DELETE: "are deleted too",
+}
 _USER = click.option("--user", metavar="NAME", help="A user of KEY. The rule anyone has none.")
 
 
@@ -76,9 +81,11 @@ def usage(name: str | None, user: str | None, client: Client, form: str) -> None
 @click.option(
     "--shared",
     type=click.Choice([choice.value for choice in SharedRows]),
-    help="For the rows of rooms and of --keep: disown keeps them without the user's name.  [keep]",
+    help="For rows that no {sub} permission covers: disown keeps them without the user's name.  [disown]",
 )
-@click.option("--keep", multiple=True, metavar="NAME", help="A table or group that others use too. May be repeated.")
+@click.option(
+    "--keep", multiple=True, metavar="NAME", help="A group, or a table, of which nothing is deleted. May be repeated."
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_client()
 def free(
@@ -86,8 +93,8 @@ def free(
 ) -> None:
     """Remove all that a user holds: rows, retained and delayed messages, consumer groups and MQTT sessions.
 
-    A row belongs to the user who wrote it last, and a group to the user who created it. Published messages stay,
-    and so do the rows of rooms, such as the memberships that a teacher has given to others.
+    A row is held by the user who wrote it last, and a group by the user who created it. Only the rows and retained
+    messages that a permission with {sub} covers are deleted. The others stay without an owner. Published messages stay.
     """
     owner, who = _owner(name, user), "clients without a token" if user is None else f"{user} of key {name}"
     _check_known(client, name, owner)
@@ -99,7 +106,8 @@ def free(
     if not yes:
         held = [f"{row['limit']}: {row['held']:,}" for row in _usage(client, owner) if row["limit"] != "producers"]
         if held:
-            output.confirm(f"Remove what is held by {who} ({'; '.join(held)})?")
+            fate = _SHARED_FATES[SharedRows(shared or SharedRows.DISOWN)]
+            output.confirm(f"Remove what is held by {who} ({'; '.join(held)})? Shared rows {fate}.")
     freed = Counter[str]()
     for log in _logs(client):
         after: str | None = ""
@@ -112,8 +120,8 @@ def free(
     row |= {"shared_rows": kept} if (kept := freed["shared_rows"]) else {}
     output.print_result(row, f"removed {removed} of {who}", form=form)
     if kept and output.is_table(form):
-        state = "belong to nobody now" if shared == SharedRows.DISOWN else "still count as the user's: see --shared"
-        output.note(f"kept {kept:,} rows that others use, which {state}")
+        state = "still count as the user's" if shared == SharedRows.KEEP else "belong to nobody now"
+        output.note(f"kept {kept:,} rows that others may use, which {state}")
     if user is not None and topic_token(user) != user and output.is_table(form):
         output.note(f"topics, groups and the keys of rows spell this name {topic_token(user)}")
     if user is not None and freed.total() and output.is_table(form):
