@@ -295,3 +295,38 @@ async def test_a_pusher_joins_the_group_of_a_feature_whose_messages_are_all_gone
             while not (await client.ask("group_info", group=group))["members"]:  # noqa: ASYNC110 - groups have no feed
                 await trio.sleep(0.02)
             tasks.cancel_scope.cancel()
+
+
+@pytest.mark.trio
+async def test_revoking_a_user_under_a_key_with_push_ends_the_devices_and_their_secrets(server):
+    async with pushers(server) as client:
+        push = client.push
+        phone = await push.register("anna", "console", "phone", wait=WAIT_S)
+        for user in ("anna", "ben"):
+            await push.register(user, "console", "tablet", wait=WAIT_S)
+        await push.prefer("anna", off=["offers"], wait=WAIT_S)
+        for sparing in (
+            {"key": "web", "user": "anna", "keep_devices": True},
+            {"key": "server", "user": "anna"},
+            {"key": "web"},
+        ):
+            assert "removed_devices" not in await client.ask("key_revoke", **sparing)
+        answer = await client.ask("key_revoke", key="web", user="anna")
+        assert [device["id"] for device in answer["removed_devices"]] == [phone.device]
+        assert await push.prefer("anna", zone="UTC", wait=WAIT_S)
+        assert not await push.devices("anna") and await push.devices("ben")
+        assert (await push.preferences("anna")).off == ("offers",)
+        again = await push.register("anna", "console", "phone", wait=WAIT_S)
+        await push.report_with_secret(again.secret, "18" + 14 * "0", "opened")
+        with pytest.raises(Forbidden):
+            await push.report_with_secret(phone.secret, "18" + 14 * "0", "opened")
+
+
+@pytest.mark.trio
+async def test_a_revocation_also_ends_a_registration_that_no_pusher_has_applied_yet(server):
+    async with lanyinglog.connect(server) as client:
+        await client.push.register("anna", "console", "stolen", wait=0)
+        await client.ask("key_revoke", key="web", user="anna")
+    async with pushers(server) as client:
+        await client.push.register("anna", "console", "new", wait=WAIT_S)
+        assert [device.token for device in await client.push.devices("anna")] == ["new"]

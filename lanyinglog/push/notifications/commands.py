@@ -21,6 +21,7 @@ class CommandType(StrEnum):
     REGISTER = "register"
     IMPORT = "import"
     UNREGISTER = "unregister"
+    UNREGISTER_ALL = "unregister_all"
     SUSPEND = "suspend"
     PREFER = "prefer"
     REPORT = "report"
