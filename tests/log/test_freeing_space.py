@@ -176,7 +176,7 @@ def delay(log: SmallLog) -> Ticket:
 
 def create_group(log: SmallLog) -> Ticket:
     filters = [log.name() for _ in range(16)]
-    return log.command(KIND_GROUP, encode_change("create", log.name(), {"filters": filters}, 1))
+    return log.command(KIND_GROUP, encode_change("create", log.name(), {"filters": filters, "hold": False}, 1))
 
 
 def audit(log: SmallLog) -> Ticket:

@@ -78,7 +78,7 @@ def create(
         answer = client.ask("log_create", dry_run=dry_run, **arguments)
         names = [row["name"] for row in answer["logs"]]
         warn_if_never_reached(client, arguments.get("bytes"), form)
-        if dry_run and (groups := _without_webhooks(answer["groups"])):
+        if (dry_run or yes) and (groups := _without_webhooks(answer["groups"])):
             output.note(f"these groups stay in main, and get no messages of {name}: {', '.join(groups)}")
         for remark in _remarks(name, answer["groups"]):
             output.note(remark)
