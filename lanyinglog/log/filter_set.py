@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
-from lanyinglog.format.topics import RESERVED
+from lanyinglog.format.topics import NAMED_ONLY
 from lanyinglog.log.subscriber_index import SubscriberIndex
 
 NARROW_MAX = 256
@@ -74,7 +74,7 @@ class FilterSet:
         if (tokens := self._first_tokens) is None:
             tokens = self._first_tokens = Counter(pattern.partition(".")[0] for pattern in self._counts)
         if len(tokens) > COVERED_TOKENS_MAX or "*" in tokens or ">" in tokens:
-            return [">", *(pattern for token in RESERVED if token in tokens for pattern in (token, f"{token}.>"))]
+            return [">", *(pattern for token in NAMED_ONLY if token in tokens for pattern in (token, f"{token}.>"))]
         return [pattern for token in tokens for pattern in (token, f"{token}.>")]
 
     def list_in(self, index: SubscriberIndex[Any] | None) -> None:

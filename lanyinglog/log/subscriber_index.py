@@ -3,8 +3,8 @@
 Filters without wildcards are in a dictionary. The others are in a trie of tokens. Tokens between which it does not
 branch are one string, so a filter takes memory in proportion to its bytes.
 
-Subscribers to ``>`` are also returned for reserved topics. They receive no such message, but must learn that one was
-skipped.
+Subscribers to ``>`` are also returned for reserved topics and replies. They receive no such message, but must learn
+that one was skipped.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from itertools import compress
 from operator import ne
 from typing import Generic, TypeVar
 
-from lanyinglog.format.topics import has_wildcard, is_reserved
+from lanyinglog.format.topics import has_wildcard, is_named_only
 
 Who = TypeVar("Who", bound=Hashable)
 STEP_WORK = 32_768
@@ -148,6 +148,6 @@ class SubscriberIndex(Generic[Who]):
                 found.update(branches[">"].here)
             if tokens[at] in branches:
                 reached.append((branches[tokens[at]], at + 1))
-            if "*" in branches and (at or not is_reserved(topic)):  # no wildcard stands for a reserved first token
+            if "*" in branches and (at or not is_named_only(topic)):
                 reached.append((branches["*"], at + 1))
         return work + len(reached)

@@ -42,7 +42,7 @@ from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.batch import check_run
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import MAIN
-from lanyinglog.format.topics import RESERVED
+from lanyinglog.format.topics import NAMED_ONLY
 from lanyinglog.gateway.dashboard.panels import panel
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.net.address import parse_address
@@ -74,7 +74,7 @@ GROUPS_DETAILED = 8
 """How many of them have an age and dead letters, which take one more request each."""
 PUSHER_BACKLOG_MIN = 1_000
 """A group of the pusher is listed from this backlog on. A smaller one comes and goes between two polls."""
-_EVERY_TOPIC = (">", *(f"{token}.>" for token in RESERVED))
+_EVERY_TOPIC = (">", *(f"{token}.>" for token in NAMED_ONLY))
 DEAD_LETTERS_LISTED = 10
 """How many of each group's newest dead letters are shown."""
 

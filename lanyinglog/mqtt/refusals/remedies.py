@@ -10,7 +10,7 @@ from lanyinglog.access.rights import Rights, Token
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.key_fields import FILTERS_MAX
 from lanyinglog.format.rooms import ROOM
-from lanyinglog.format.topics import covers, is_reserved, topic_token
+from lanyinglog.format.topics import covers, is_reply, is_reserved, topic_token
 from lanyinglog.machine.tokens.key import USER, Key
 from lanyinglog.mqtt.protocol.names import log_filter, log_topic
 from lanyinglog.mqtt.protocol.packets import PacketError
@@ -76,6 +76,8 @@ def _granting(row: Mapping[str, Any], key: Key) -> str:
         return _OTHERWISE
     rights = Rights.of(Token(name, user, 0, 0), key)
     missing = {kind: asked for kind, asked in needed.items() if not _allows(rights, kind, asked)}
+    if is_reply(missing.get("subscribe", "")):
+        return "have the client subscribe to the exact topic of its replies, without + or #"
     if not missing:
         return f"{name} allows this by now. If it is refused again, give the client a token without narrower filters"
     if "groups" not in needed and any(_is_in_a_room(rights, kind, asked) for kind, asked in missing.items()):
