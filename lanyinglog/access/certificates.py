@@ -1,13 +1,15 @@
 """Access rules for clients without a token: services with a certificate of the cluster, and anonymous clients.
 
 A rule is stored in the table of keys as ``cert:NAME``, where NAME is the certificate's common name. ``cert:*`` covers
-all certificates without a rule of their own. If no rule applies, a certificate has full rights.
+all certificates without a rule of their own. If no rule applies, a certificate has no rights. A rule with ``full``
+gives all.
 
 Nodes are clients of each other, and must keep full rights. A certificate that names the host of a member counts as a
 node's, because its owner could impersonate that member anyway. But a service on a node's host may have such a
 certificate too, so a rule of its own applies to it, unless a node has the same common name.
 
-Pushers need full rights too, which no rule can give. So ``cert:*`` does not cover a certificate for `PUSHER_HOST`.
+Pushers need full rights too, so ``cert:*`` does not cover a certificate for `PUSHER_HOST`. And somebody has to add the
+first rule, so `ADMIN` has full rights while no rule applies to it.
 
 The rule ``anyone`` covers anonymous clients on the web port. Without it they have no rights.
 """
@@ -15,9 +17,10 @@ The rule ``anyone`` covers anonymous clients on the web port. Without it they ha
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
-from lanyinglog.access.rights import ANYONE, SIGNED
+from lanyinglog.access.rights import ALL, ANYONE, SIGNED, Rights
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.key_fields import TABLE_RIGHTS
 from lanyinglog.machine.tokens.key import USER, Key
@@ -30,6 +33,10 @@ MARK = "certificate"
 """What a rule stores in place of a public key."""
 NOTHING = Key(MARK)
 """A rule that allows nothing."""
+MISSING = Key(MARK)
+"""Stands for the rule of a certificate that has none. It equals `NOTHING`, and is told from it by identity."""
+ADMIN = "admin"
+"""The common name in the administrator's certificate that ``init`` issues."""
 METRICS_ONLY = " (metrics only)"
 """A certificate whose common name ends with this has no rights, whatever the rules are. It is for a scraper."""
 PUSHER_HOST = "pusher.invalid"
@@ -54,6 +61,20 @@ def check_rule(name: str, values: Mapping[str, Any]) -> None:
         raise BadRequest(f"{name} is a rule, which has no users with devices or an inbox: give --push to a key")
     if values.get("campaigns"):
         raise BadRequest(f"{name} is a rule, and the console needs a token: give --campaigns to a key")
+
+
+def check_full(name: str, known: Key | None, changes: Mapping[str, Any]) -> None:
+    """Raises `BadRequest` if ``changes`` give full rights to anything but certificates, or would have no effect on a
+    rule that has them.
+    """
+    if not changes.get("full", known is not None and known.full):
+        return
+    if not name.startswith(RULE):
+        raise BadRequest(f"only a certificate can have full permissions: give --full to a rule such as {RULE}NAME")
+    if changes.keys() - {"public", "full"}:
+        raise BadRequest(
+            f"with --full, {name} allows everything: omit the other options, or restrict it with --no-full"
+        )
 
 
 def _check_anyone(values: Mapping[str, Any]) -> None:
@@ -81,7 +102,7 @@ def rule_for_anyone(keys: Mapping[str, Key]) -> Key | None:
 def rule_for(
     certificate: Certificate, keys: Mapping[str, Key], hosts: Iterable[str], nodes: Iterable[Certificate]
 ) -> Key | None:
-    """The rule that applies to the certificate ``certificate``, or None if it has full rights.
+    """The rule that applies to the certificate ``certificate``, or None if it has full rights without one.
 
     ``hosts`` are the members' hosts, and ``nodes`` their known certificates.
     """
@@ -96,4 +117,16 @@ def rule_for(
     others = keys.get(OTHERS)
     if certificate.is_for(PUSHER_HOST) and others is not NOTHING:  # which stands for rules that are not known yet
         return own
-    return own or others
+    if own is None and others is None and certificate.name == ADMIN:
+        return None
+    return own or others or MISSING
+
+
+def rights_under(certificate: Certificate, rule: Key | None) -> Rights:
+    """The rights of ``certificate`` under the ``rule`` that `rule_for` has found."""
+    if rule is None or rule.full:
+        return replace(ALL, user=certificate.name, credential=certificate)
+    rights = Rights.of(certificate, rule)
+    if rule is MISSING:
+        return replace(rights, missing_rule=RULE + (certificate.name or "*"))
+    return rights

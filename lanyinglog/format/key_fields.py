@@ -119,6 +119,7 @@ KEY_FIELDS = (
         since=levels.CAMPAIGNS_SINCE,
         feature="--campaigns",
     ),
+    KeyField("full", FieldKind.FLAG, "full must be true or false", since=levels.FULL_RULE_SINCE, feature="--full"),
     KeyField("issuer", FieldKind.TEXT, _CLAIM, high=CLAIM_BYTES_MAX, since=levels.PROVIDERS_SINCE, feature=_PROVIDERS),
     KeyField(
         "audience", FieldKind.TEXT, _CLAIM, high=CLAIM_BYTES_MAX, since=levels.PROVIDERS_SINCE, feature=_PROVIDERS

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from lanyinglog.access.certificates import METRICS_ONLY
+from lanyinglog.access.certificates import METRICS_ONLY, RULE
 from lanyinglog.cli.local.directory import ClusterDirectory, LocalNode
 from lanyinglog.cli.options import Command, Count, directory_option, format_option, option
 from lanyinglog.cli.terminal import output
@@ -18,7 +18,7 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import CLIENT_PORT
 from lanyinglog.net.tls.context import REPLACE_CA
 from lanyinglog.process.parsers import parse_cluster
-from lanyinglog.text.escaping import shell_word
+from lanyinglog.text.escaping import command, shell_word
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 _DIRECTORY = directory_option(required=True, help="The directory that init wrote.")
@@ -135,7 +135,7 @@ def cert() -> None:
 def issue(name: str, directory: Path, hosts: tuple[str, ...], metrics_only: bool, form: str) -> None:
     """Write NAME.pem and NAME.key into --dir: a client's certificate, or with --host a node's.
 
-    A client has all permissions until you add a rule for it: key add cert:NAME.
+    A client may do nothing until you add a rule for it: key add cert:NAME.
     """
     from lanyinglog.cli.certificates import CertificateAuthority
     from lanyinglog.cli.provisioning.deployment import parse_host
@@ -153,6 +153,10 @@ def issue(name: str, directory: Path, hosts: tuple[str, ...], metrics_only: bool
         f"wrote {file} and {file.with_suffix('.key')}, valid until {row['ends']}; use them with {directory}/ca.pem"
     )
     output.print_result(row, summary, form=form)
+    if not (hosts or metrics_only) and output.is_table(form):
+        add_rule = command("key add", RULE + name)
+        output.note(f"{name} may do nothing without a rule, such as: {add_rule} --publish TOPIC --subscribe FILTER")
+        output.note(f"to give it all permissions: {add_rule} --full")
 
 
 @cert.command(cls=Command)

@@ -12,9 +12,9 @@ from typing import Any
 
 import click
 
-from lanyinglog.access.certificates import MARK, RULE, is_rule, rule_for, rule_for_anyone
+from lanyinglog.access.certificates import MARK, RULE, is_rule, rights_under, rule_for, rule_for_anyone
 from lanyinglog.access.memberships import ListedRooms
-from lanyinglog.access.rights import ALL, ANYONE, Rights, Token
+from lanyinglog.access.rights import ANYONE, Rights, Token
 from lanyinglog.cli.connect import Connect, with_connect
 from lanyinglog.cli.options import Command
 from lanyinglog.cli.terminal import output
@@ -111,7 +111,7 @@ def may(name: str, does: str, what: str, user: str | None, connect: Connect, for
 def _explain_allowed(rights: Rights, does: str, what: str, allowed: Mapping[str, Any]) -> str:
     who = repr(rights.user) if rights.user else "an anonymous client"
     if rights.everywhere:
-        return f"no rule applies to {who}, so everything is allowed"
+        return f"{who} has full permissions"
     phrase = _PHRASES.get(does, does)
     filters = f" {what!r}; allowed: {', '.join(allowed.get(_FILTERS[does], allowed['subscribe']))}" if what else ""
     return f"{who} may {phrase}{filters}"
@@ -128,8 +128,7 @@ def _rights(keys: Mapping[str, Key], name: str, user: str | None) -> Rights:
         return Rights.of(ANYONE, rule_for_anyone(keys) or Key(MARK))
     if is_rule(name):
         shown = Certificate((name.removeprefix(RULE),), (), datetime.max.replace(tzinfo=UTC))
-        rule = rule_for(shown, keys, hosts=(), nodes=())
-        return Rights.of(shown, rule) if rule is not None else replace(ALL, user=shown.name)
+        return rights_under(shown, rule_for(shown, keys, hosts=(), nodes=()))
     if name not in keys:
         raise ConfigError(f"the log has no key {name!r}; known keys: {', '.join(keys) or 'none'}")
     if user is None:

@@ -11,7 +11,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from lanyinglog.access.certificates import MARK, OTHERS, PUSHER_HOST, is_rule
+from lanyinglog.access.certificates import ADMIN, MARK, OTHERS, PUSHER_HOST, RULE, is_rule
 from lanyinglog.access.rights import ANYONE, Verifier
 from lanyinglog.cli import tls_options
 from lanyinglog.cli.commands.key_revoke import logins_of, revoke
@@ -75,6 +75,7 @@ _permission_options = stacked(
     click.option("--campaigns/--no-campaigns", default=None, help="Allow what the console does.  [no]"),
     click.option("--watch/--no-watch", default=None, help="Allow viewing the cluster's status.  [no]"),
     click.option("--admin/--no-admin", default=None, help="Allow administering the cluster.  [no]"),
+    click.option("--full/--no-full", default=None, help="Give a certificate full permissions, as a node has.  [no]"),
     click.option(
         "--backend/--no-backend",
         default=None,
@@ -123,7 +124,7 @@ def key() -> None:
     """Manage signing keys and access rules. Your application signs its users' tokens with a key.
 
     A KEY such as cert:billing is a rule for the client certificate with the common name billing. cert:* applies to all
-    other certificates, and the rule anyone to clients without a token.
+    other certificates, and the rule anyone to clients without a token. A certificate without a rule may do nothing.
     """
 
 
@@ -154,7 +155,7 @@ def _print_rights(
         for row in rows:
             row["presence"] = None if row.get("presence") is None else " ".join(row["presence"]) or _NONE
         at = columns.index("watch")
-        flags = ("push", "campaigns", "backend")
+        flags = ("push", "campaigns", "backend", "full")
         optional = (*TABLE_RIGHTS, "presence", *flags, "issuer", "audience", "backdated_s", *QUOTAS)
         used = [name for name in optional if any(row.get(name) for row in rows)]
         columns = [*columns[:at], *used, *columns[at:]]
@@ -171,9 +172,7 @@ def _as_cell(filters: Sequence[str] | None) -> str | None:
 @key.command(cls=Command)
 @with_client()
 def rights(client: Client, form: str) -> None:
-    """Show your own permissions. They come from the rule for your certificate; without a rule,
-    everything is allowed.
-    """
+    """Show your own permissions. With TLS, they come from the rule for your certificate."""
     columns = ("user", "publish", "subscribe", "groups", "watch", "admin")
     _print_rights([client.ask("rights")], columns, form=form, droppable=("user",))
 
@@ -319,8 +318,8 @@ def _key_set(content: bytes, name: str) -> dict[str, str]:
 def _explain(rule: str) -> None:
     """Prints whom a new rule applies to, because no other output shows it."""
     if rule == OTHERS:
-        output.note(f"{rule} applies to every certificate without a rule of its own. Nodes keep all permissions.")
-        output.note(f"so do pushers whose certificate lists the host {PUSHER_HOST}; any other pusher stops working")
+        output.note(f"{rule} applies to every certificate without a rule of its own, also to {ADMIN}")
+        output.note(f"nodes keep all permissions, and so do certificates that list the host {PUSHER_HOST}")
         output.note("if it applies to you too, a node's certificate (--dir or --tls-cert) still has full access")
     elif rule == ANYONE:
         output.note("anyone who can reach an HTTP port may do this without a token, and nothing else")
@@ -405,15 +404,18 @@ def change(name: str, client: Client, form: str, **rights: Any) -> None:
 def remove(name: str, client: Client, form: str) -> None:
     """Delete KEY and invalidate all its tokens immediately.
 
-    A certificate whose rule is deleted gets the permissions of cert:*, or all permissions if that rule does not exist.
+    A certificate whose rule is deleted gets the permissions of cert:*. Without that rule it has none, except that admin
+    has all. To lock a certificate out, use key revoke.
     """
     row = client.ask("key_remove", key=name)
     if name == OTHERS:
-        effect = "certificates without a rule of their own may do everything"
+        effect = f"certificates without a rule of their own may do nothing, except that {ADMIN} may do everything"
     elif name == ANYONE:
         effect = "nodes reject clients without a token, unless web_open is set"
+    elif name == RULE + ADMIN:
+        effect = f"its clients get the permissions of {OTHERS}, or full ones if that rule does not exist"
     elif is_rule(name):
-        effect = f"its clients get the permissions of {OTHERS}, or full access if that rule does not exist"
+        effect = f"its clients get the permissions of {OTHERS}, or none if that rule does not exist"
     else:
         effect = "its tokens are now invalid"
         if logins := logins_of(client, name):

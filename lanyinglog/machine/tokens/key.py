@@ -34,6 +34,7 @@ class Key(NamedTuple):
     With ``rooms``, ``{room}`` in its rights is a placeholder (`format.rooms`). Otherwise it is plain text.
     ``presence`` has the topics whose subscribers its users see by name. None means all that they may subscribe to.
     With ``campaigns``, its users may do what the console does.
+    With ``full``, a rule for certificates gives full rights, whatever its other fields say.
     """
 
     public: str
@@ -58,6 +59,7 @@ class Key(NamedTuple):
     rooms: bool = False
     presence: tuple[str, ...] | None = None
     campaigns: bool = False
+    full: bool = False
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Key:
