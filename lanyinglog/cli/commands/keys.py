@@ -23,9 +23,9 @@ from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import parse_age, parse_size
 from lanyinglog.errors import BadRequest, BadToken, ConfigError
 from lanyinglog.format.key_fields import QUOTAS, ROOM_KINDS, TABLE_RIGHTS
-from lanyinglog.format.rooms import ROOM, ROOMS_TABLE, check_role, check_user, unknown_placeholder
+from lanyinglog.format.rooms import ROOMS_TABLE, check_role, check_user, unknown_placeholder
 from lanyinglog.format.tables import check_right
-from lanyinglog.format.topics import TABLE_PREFIX, check_filter
+from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.tokens.access import JWKS
 from lanyinglog.machine.tokens.key import USER
 from lanyinglog.mqtt.protocol.names import log_filter
@@ -56,7 +56,7 @@ _narrowing = stacked(
 _permission_options = stacked(
     _narrowing,
     _filters_option(
-        "--presence", "presence", "Topics whose subscribers the user sees by name, or none; by default all readable."
+        "--presence", "presence", "Topics whose subscribers the user sees by name, or none; by default in rooms."
     ),
     click.option(
         "--change-rooms/--no-change-rooms",
@@ -227,7 +227,6 @@ def add(name: str, file: Path | None, public: Any, connect: Connect, form: str, 
             raise
     _warn_if_for_users(row, form)
     _warn_of_placeholders(given, form)
-    _warn_of_strangers(row, form)
     if not output.is_table(form):
         output.print_json(row | {"file": str(file) if private else None})
     elif private:
@@ -250,17 +249,6 @@ def _warn_if_for_users(row: dict[str, Any], form: str) -> None:
         effect = "with --backend, each of them can fill the shared limits and stop retention"
         signs = f"{USER}, {{room}}" if row.get("rooms") else USER
         output.warn(f"{row['key']} has {signs} or --push, like a key of end users: {effect}", form=form)
-
-
-def _warn_of_strangers(row: dict[str, Any], form: str) -> None:
-    """Warns of what all users of the key may read, unless it says who sees whom."""
-    if row.get("presence", ()) is not None or is_rule(row["key"]) or row["admin"] or row["backend"]:
-        return
-    readable = [*row["subscribe"], *(TABLE_PREFIX + right for right in row["table_read"] if ":" not in right)]
-    if common := [right for right in readable if USER not in right and ROOM not in right]:
-        hide = command_here("key set", row["key"], options=("--presence", _NONE))
-        found = f"each user of {row['key']} can list the names of all who read {', '.join(common)}"
-        output.warn(f"{found}. Choose such topics with --presence FILTER, or run: {hide}", form=form)
 
 
 def _warn_of_placeholders(given: dict[str, Any], form: str) -> None:
@@ -392,8 +380,6 @@ def change(name: str, client: Client, form: str, **rights: Any) -> None:
     _print_rights([row], _COLUMNS, form=form)
     _warn_if_for_users(row, form)
     _warn_of_placeholders(given, form)
-    if given.keys() & {"subscribe", "table_read"}:
-        _warn_of_strangers(row, form)
     if name == ANYONE and output.is_table(form):
         _explain(name)
 

@@ -32,7 +32,8 @@ class Key(NamedTuple):
 
     ``backend`` says whether its tokens are for trusted programs or for end users: see `access.rights.Rights.of`.
     With ``rooms``, ``{room}`` in its rights is a placeholder (`format.rooms`). Otherwise it is plain text.
-    ``presence`` has the topics whose subscribers its users see by name. None means all that they may subscribe to.
+    ``presence`` has the topics whose subscribers its users see by name. None means those of their rooms, and for
+    backends all that they may subscribe to.
     With ``campaigns``, its users may do what the console does.
     With ``full``, a rule for certificates gives full rights, whatever its other fields say.
     """
