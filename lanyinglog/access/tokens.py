@@ -33,7 +33,9 @@ from lanyinglog.machine.tokens.signers import KID_BYTES_MAX
 from lanyinglog.wire.requests import TOKEN_BYTES_MAX
 
 OWN_CLAIM = "lanyinglog"
-"""The claim in which a token of an identity provider may narrow its rights."""
+"""An object of claims that narrow a token's rights, where no other meaning of their names can interfere."""
+_CLAIMS_OF_PROVIDERS = ("groups", "push")
+"""An identity provider means something else by these: Keycloak's ``groups`` are groups of users."""
 VerifierOf = Callable[[object, Sequence[object], str], Verifier]
 """Finds the key for a token's issuer, audiences and kid."""
 _NO_PART_OF_A_TOKEN = re.compile(r"[^A-Za-z0-9_.=-]")
@@ -202,15 +204,23 @@ def _fingerprint(token: str, signature: bytes) -> bytes:
     return hashlib.sha256(signed + signature[: len(signature) // 2]).digest()[:FINGERPRINT_BYTES]
 
 
+def _narrowing_claims(claims: Mapping[str, Any], *, is_provider: bool) -> dict[str, Any]:
+    """The claims that may narrow a token. One in the object `OWN_CLAIM` replaces one of that name beside it."""
+    own = claims.get(OWN_CLAIM, {})
+    if not isinstance(own, dict):
+        raise BadToken(f"the claim {OWN_CLAIM} must be an object")
+    beside = dict(claims)
+    if is_provider:
+        beside = {name: value for name, value in claims.items() if name not in _CLAIMS_OF_PROVIDERS}
+    return beside | {name: value for name, value in own.items() if value is not None}
+
+
 def _token(claims: Mapping[str, Any], verifier: Verifier, public: str, fingerprint: bytes) -> Token:
     """The `Token` with these verified ``claims``. Raises `BadRequest`, `BadToken` or `BadTopic` for claims that could
     not be revoked or checked.
     """
     check_user(claims["sub"])
-    # A provider's own claims mean other things: Keycloak's `groups` are groups of users.
-    narrower = claims.get(OWN_CLAIM, {}) if verifier.is_provider else claims
-    if not isinstance(narrower, dict):
-        raise BadToken(f"the claim {OWN_CLAIM} must be an object")
+    narrower = _narrowing_claims(claims, is_provider=verifier.is_provider)
     filters: dict[str, Any] = {}
     for name in SIGNED + TABLE_RIGHTS:
         value = narrower.get(name)

@@ -127,7 +127,7 @@ def _may_watch(page: str, token: str | None) -> bool:
 
 
 def _token(file: Path | None, servers: Sequence[Address], *, timeout_s: float, form: str) -> str:
-    """Signs a read-only token with the key's watch and subscribe rights."""
+    """Signs a read-only token with the key's rights to watch, subscribe and read tables."""
     from lanyinglog.access.tokens import sign
 
     with connect(servers, timeout_s=timeout_s, form=form) as client:
@@ -142,7 +142,7 @@ def _token(file: Path | None, servers: Sequence[Address], *, timeout_s: float, f
         raise ConfigError(f"users of {file.stem} {wrong}: create another key with {_make_key()}")
     life_s = min(LIFE_S, row["life_s"])
     names = {"key": file.stem, "cluster": row["cluster"], "user": getpass.getuser()}
-    return sign(private, **names, life_s=life_s, publish=(), groups=(), push=False)
+    return sign(private, **names, life_s=life_s, publish=(), groups=(), table_write=(), push=False)
 
 
 def _why_unfit(row: Mapping[str, Any]) -> str:
