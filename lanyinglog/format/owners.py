@@ -21,8 +21,8 @@ ANYONE = "anyone"
 """The owner of what anonymous clients create."""
 _OF_TOKEN = "token:"
 END_USER = "!"
-"""A batch's *sender* is its owner, with this in front if that is an end user, whose producer ids are its own. Other
-owners may be backends with a key that does not say so."""
+"""A batch's *sender* is its owner, with this in front if that is an end user, whose producer ids are its own. The
+web port omits it, because there a user can't choose the producer id."""
 
 
 def token_owner(key: str, user: str) -> str:
