@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from codecs import BOM_UTF8
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -23,7 +23,7 @@ from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import parse_age, parse_size
 from lanyinglog.errors import BadRequest, BadToken, ConfigError
 from lanyinglog.format.key_fields import QUOTAS, ROOM_KINDS, TABLE_RIGHTS
-from lanyinglog.format.rooms import ROOMS_TABLE, check_role, check_user, unknown_placeholder
+from lanyinglog.format.rooms import ROOM, ROOMS_TABLE, check_role, check_user, unknown_placeholder
 from lanyinglog.format.tables import check_right
 from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.tokens.access import JWKS
@@ -36,6 +36,7 @@ from lanyinglog.text.text_files import FILE_BYTES_MAX, decode_pem, read_pem, rea
 _COLUMNS = ("key", "publish", "subscribe", "groups", "watch", "admin", "life_s")
 _FILTERS = ("publish", "subscribe", "groups", *TABLE_RIGHTS)
 _NONE = "none"
+_KEYS_NAMED_MAX = 9
 _DROPPABLE = ("life_s", "admin", "watch", "groups")
 
 
@@ -117,6 +118,7 @@ _provider_options = stacked(
     ),
 )
 _NAME = click.argument("name", metavar="KEY")
+_YES = click.option("--yes", is_flag=True, help="Do not ask before a further key gets --push or {room}.")
 
 
 @click.group()
@@ -190,8 +192,9 @@ def rights(client: Client, form: str) -> None:
 )
 @_provider_options
 @_permission_options
+@_YES
 @with_connect()
-def add(name: str, file: Path | None, public: Any, connect: Connect, form: str, **rights: Any) -> None:
+def add(name: str, file: Path | None, public: Any, yes: bool, connect: Connect, form: str, **rights: Any) -> None:
     """Create a signing key or an access rule.
 
     The cluster stores only the public key. With cert:NAME as KEY, this sets the permissions of a client certificate.
@@ -211,8 +214,11 @@ def add(name: str, file: Path | None, public: Any, connect: Connect, form: str, 
         raise ConfigError("--issuer needs the provider's public keys: add --jwks or --public")
     file = Path(f"{name}.pem") if file is None else file
     with connect() as client:
-        if any(row["key"] == name for row in client.ask("keys")["rows"]):
+        keys = _keys_by_name(client)
+        if name in keys:
             raise ConfigError(f"key {name} already exists: change it with key set, or remove it first")
+        if not yes:
+            _confirm_shared_users(name, given, keys)
         private = ""
         if is_rule(name):
             given["public"] = MARK
@@ -240,6 +246,34 @@ def add(name: str, file: Path | None, public: Any, connect: Connect, form: str, 
         output.note(f"{name} accepts tokens with {claims}; public keys: {len(row['kids'])}")
         if row.get("backdated_s"):
             output.note(f"its tokens count as issued {row['backdated_s']} s after their iat (--backdated)")
+
+
+def _keys_by_name(client: Client) -> dict[str, dict[str, Any]]:
+    return {row["key"]: row for row in client.ask("keys")["rows"]}
+
+
+def _confirm_shared_users(name: str, given: Mapping[str, Any], keys: Mapping[str, Mapping[str, Any]]) -> None:
+    """Asks for a yes if the key ``name`` gains --push or {room}, and another key has either. Inboxes, devices and
+    rooms belong to a user's name, whichever key has signed the token.
+    """
+    if is_rule(name) or _per_user_features(given) <= _per_user_features(keys.get(name, {})):
+        return
+    others = [other for other, row in keys.items() if other != name and not is_rule(other) and _per_user_features(row)]
+    if others:
+        output.confirm(
+            f"A cluster has one namespace of users: a user of {name} gets the inbox, devices and rooms of the user with"
+            f" the same name of {', '.join(others[:_KEYS_NAMED_MAX])}. Are those the same people?"
+        )
+
+
+def _per_user_features(values: Mapping[str, Any]) -> set[str]:
+    """Which of push and rooms a key has, or a change of a key gives."""
+    features = set()
+    if values.get("push"):
+        features.add("push")
+    if values.get("rooms", True) and any(ROOM in right for kind in ROOM_KINDS for right in values.get(kind) or ()):
+        features.add("rooms")
+    return features
 
 
 def _warn_if_for_users(row: dict[str, Any], form: str) -> None:
@@ -363,17 +397,19 @@ def _with_room_changes(given: dict[str, Any], known: dict[str, Any]) -> dict[str
 @_NAME
 @_provider_options
 @_permission_options
+@_YES
 @with_client()
-def change(name: str, client: Client, form: str, **rights: Any) -> None:
+def change(name: str, yes: bool, client: Client, form: str, **rights: Any) -> None:
     """Change the permissions of KEY.
 
     The change takes effect immediately, also for existing tokens. Permissions that you do not specify are unchanged.
     """
-    given = _given(rights)
-    known: dict[str, Any] = {}
-    if given.keys() & {"change_rooms", "change_rooms_as", "table_write"}:
-        known = next((listed for listed in client.ask("keys")["rows"] if listed["key"] == name), {})
-    row = client.ask("key_set", key=name, **_with_room_changes(given, known))
+    given, keys = _given(rights), _keys_by_name(client)
+    known = keys.get(name, {})
+    changes = _with_room_changes(given, known)
+    if known and not yes:
+        _confirm_shared_users(name, changes, keys)
+    row = client.ask("key_set", key=name, **changes)
     before, after = (any(map(_is_to_rooms, key_row.get("table_write", ()))) for key_row in (known, row))
     if before and not after and rights["change_rooms"] is None and not rights["change_rooms_as"]:
         output.warn("--table-write has replaced the right to change rooms: give that option again", form=form)
@@ -445,7 +481,7 @@ def token(
         raise ConfigError(f"{name} is a certificate rule, which signs no tokens: choose a key with --key")
     private = read_pem(file, "PRIVATE KEY")
     with connect() as client:
-        known = {row["key"]: row for row in client.ask("keys")["rows"]}
+        known = _keys_by_name(client)
     if name not in known:
         raise ConfigError(f"the log has no key {name!r}; known keys: {', '.join(known) or 'none'}. Choose with --key")
     if life_s > known[name]["life_s"]:
