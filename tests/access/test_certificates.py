@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from lanyinglog.access.certificates import MARK, NOTHING, rule_for
+from lanyinglog.access.certificates import MARK, MISSING, NOTHING, rule_for
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import Forbidden
 from lanyinglog.machine.tokens.key import Key
@@ -27,7 +27,12 @@ NODES = (certificate("n1", host="log1"), certificate("shared", host="10.0.0.2"))
 @pytest.mark.parametrize(
     ("shown", "rules", "expected"),
     [
-        pytest.param(certificate("till"), {}, None, id="no-rules"),
+        pytest.param(certificate("till"), {}, MISSING, id="no-rules"),
+        pytest.param(certificate("admin"), {"cert:till": OWN}, None, id="admin"),
+        pytest.param(certificate("admin"), {"cert:admin": OWN}, OWN, id="admin-with-a-rule"),
+        pytest.param(certificate("admin"), {"cert:*": OTHERS}, OTHERS, id="admin-and-others"),
+        pytest.param(certificate("admin", "till"), {}, MISSING, id="admin-as-one-of-two-names"),
+        pytest.param(certificate("p", host="pusher.invalid"), {}, None, id="a-pusher-without-rules"),
         pytest.param(certificate("p", host="pusher.invalid"), {"cert:*": OTHERS}, None, id="a-pusher"),
         pytest.param(certificate("p", host="pusher.invalid"), {"cert:p": OWN}, OWN, id="a-pusher-with-a-rule"),
         pytest.param(certificate("p", host="pusher.invalid"), {"cert:*": NOTHING}, NOTHING, id="a-pusher-too-early"),
@@ -35,15 +40,15 @@ NODES = (certificate("n1", host="log1"), certificate("shared", host="10.0.0.2"))
         pytest.param(certificate("p (metrics only)"), {"cert:*": OTHERS}, NOTHING, id="a-scraper-and-others"),
         pytest.param(certificate("till"), {"cert:till": OWN}, OWN, id="its-own"),
         pytest.param(certificate("till"), {"cert:till": OWN, "cert:*": OTHERS}, OWN, id="its-own-comes-first"),
-        pytest.param(certificate("till"), {"cert:shop": OWN}, None, id="that-of-another"),
-        pytest.param(certificate("till"), {"till": OWN}, None, id="a-key-is-no-rule"),
+        pytest.param(certificate("till"), {"cert:shop": OWN}, MISSING, id="that-of-another"),
+        pytest.param(certificate("till"), {"till": OWN}, MISSING, id="a-key-is-no-rule"),
         pytest.param(certificate("till"), {"cert:shop": OWN, "cert:*": OTHERS}, OTHERS, id="for-all-others"),
-        pytest.param(certificate("a.till"), {"cert:till": OWN, "cert:a": OWN}, None, id="dots"),
+        pytest.param(certificate("a.till"), {"cert:till": OWN, "cert:a": OWN}, MISSING, id="dots"),
         pytest.param(certificate("*"), {"cert:till": OWN, "cert:*": OTHERS}, OTHERS, id="a-star"),
-        pytest.param(certificate(), {"cert:till": OWN}, None, id="no-name"),
+        pytest.param(certificate(), {"cert:till": OWN}, MISSING, id="no-name"),
         pytest.param(certificate(), {"cert:*": OTHERS}, OTHERS, id="no-name-and-others"),
         pytest.param(certificate(""), {"cert:*": OTHERS}, OTHERS, id="an-empty-name"),
-        pytest.param(certificate("till", "ops"), {"web": OWN}, None, id="two-names-without-rules"),
+        pytest.param(certificate("till", "ops"), {"web": OWN}, MISSING, id="two-names-without-rules"),
         pytest.param(certificate("till", "ops"), {"cert:till": OWN, "cert:*": OTHERS}, NOTHING, id="two-names"),
         pytest.param(certificate("ops", "ops"), {"cert:ops": OWN}, NOTHING, id="the-same-name-twice"),
         pytest.param(certificate("n1"), {"cert:*": OTHERS}, OTHERS, id="a-nodes-name-alone"),

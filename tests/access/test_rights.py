@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from support.access.room_members import is_allowed, member_of_7b, rights
 
+from lanyinglog.access.memberships import ListedRooms
 from lanyinglog.access.rights import ALL, ANYONE, OPEN, Rights, Token, is_for_end_users
 from lanyinglog.errors import BadTopic, Forbidden
 from lanyinglog.format.rooms import ROOMS_TABLE, membership_keys
@@ -193,9 +196,25 @@ def test_a_user_reads_no_membership_of_others_in_other_rooms() -> None:
         assert not is_allowed(member_of_7b().check_table_read, ROOMS_TABLE, [key.encode()])
 
 
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        ({}, ["room.7b"]),
+        ({"presence": ("lobby",)}, ["lobby"]),
+        ({"presence": ()}, []),
+        ({"backend": True}, ["lobby", "room.7b"]),
+        ({"admin": True}, ["lobby", "room.7b"]),
+    ],
+)
+def test_an_end_user_sees_names_only_in_rooms_unless_the_key_says_where(options, named) -> None:
+    key = Key("public", subscribe=("lobby", "room.{room}"), rooms=True, **options)
+    anna = replace(rights("anna", key), rooms=ListedRooms({"7b": ""}))
+    assert [topic for topic in ("lobby", "room.7b", "room.8a") if is_allowed(anna.check_presence, topic)] == named
+
+
 def test_who_subscribes_is_hidden_from_anonymous_clients_and_where_the_key_says_so() -> None:
     key = Key("public", subscribe=("a", "b"))
-    assert rights("anna", key).may_see_names("a") and not Rights.of(ANYONE, key).may_see_names("a")
+    assert not rights("anna", key).may_see_names("a") and not Rights.of(ANYONE, key).may_see_names("a")
     assert [is_allowed(Rights(subscribe=["a", "b"], presence=["a"]).check_presence, one) for one in "ab"] == [
         True,
         False,

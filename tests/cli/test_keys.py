@@ -122,7 +122,7 @@ def test_it_is_told_without_a_try_what_somebody_may_do(
 def test_the_page_gets_a_token_that_looks_and_changes_nothing(node: Closed) -> None:
     refused = node.run("open")
     assert (refused.code, "--watch --subscribe '>' page" in refused.err) == (2, True)
-    node.run("key", "add", "page", "--watch", "--subscribe", ">", "--publish", ">")
+    node.run("key", "add", "page", "--watch", "--subscribe", ">", "--publish", ">", "--table-write", ">")
     node.run("key", "add", "ops", "--watch", "--admin")
     (row,) = node.run("open").rows
     page, _, token = row["address"].partition("/#token=")
@@ -131,6 +131,9 @@ def test_the_page_gets_a_token_that_looks_and_changes_nothing(node: Closed) -> N
     request = urllib.request.Request(f"{node.web}/v1/topics/a", b"x", {"Authorization": f"Bearer {token}"})
     with pytest.raises(urllib.error.HTTPError, match="403"):
         urllib.request.urlopen(request, timeout=30)
+    request = urllib.request.Request(f"{node.web}/v1/rights", headers={"Authorization": f"Bearer {token}"})
+    with urllib.request.urlopen(request, timeout=30) as answer:
+        assert json.load(answer)["table_write"] == []
     assert "which a dashboard token should not" in node.run("open", "--key", "ops.pem").err
     Path("page.pem").write_text(Path("ops.pem").read_text())
     assert "rejects the token" in node.run("open").err
@@ -189,6 +192,18 @@ def test_a_browser_gets_the_token_where_other_users_do_not_see_it(node: Closed, 
 def test_a_token_goes_to_no_address_where_others_could_read_it(node: Closed, url: str, words: str) -> None:
     told = node.run("open", "--url", url)
     assert told.code in (2, 3) and words in told.err
+
+
+@pytest.mark.parametrize("first", [("--push",), ("--subscribe", "a.{room}")])
+@pytest.mark.parametrize("further", [("--push",), ("--table-read", "b:{room}"), ("--change-rooms-as", "teacher")])
+def test_a_further_key_with_push_or_rooms_needs_a_yes(node: Closed, first, further) -> None:
+    assert node.run("key", "add", "acme", *first).code == 0
+    refused = node.run("key", "add", "bolt", *further)
+    assert (refused.code, "one namespace of users" in refused.err, Path("bolt.pem").exists()) == (2, True, False)
+    assert node.run("key", "add", "bolt", "--subscribe", "bolt.{sub}").code == 0
+    assert node.run("key", "set", "bolt", *further).code == 2
+    assert node.run("key", "set", "bolt", *further, "--yes").code == 0
+    assert node.run("key", "set", "bolt", *further, "--watch").code == 0, "it gains nothing that needs a yes"
 
 
 def test_push_is_a_right_of_a_keys_users_which_a_token_can_give_up(node: Closed) -> None:

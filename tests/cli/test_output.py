@@ -88,8 +88,8 @@ def test_the_hint_behind_a_new_key_makes_a_token(
 
 
 def test_the_name_of_a_rule_is_not_expanded_in_advice(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    assert program.run(["key", "revoke", "cert:$(id)", "--server", cluster.server]) == 1
-    assert capsys.readouterr().err.endswith("--group '' --no-watch --no-admin 'cert:$(id)'\n")
+    assert program.run(["key", "test", "cert:$(id)", "watch", "--format", "table", "--server", cluster.server]) == 1
+    assert capsys.readouterr().out.endswith("lanyinglog key add 'cert:$(id)'\n")
 
 
 def test_columns_line_up_with_wide_characters_and_only_roles_have_colours() -> None:

@@ -195,12 +195,14 @@ def test_a_rate_limit_never_advises_to_retry_at_once():
         Quota(100, 0, free_at=BURST_S + 0.01).check(0.0)
 
 
-def test_a_key_whose_users_would_see_each_other_gets_a_warning_until_it_chooses(site):
+def test_users_see_each_other_outside_of_rooms_only_where_their_key_says_so(site):
     def sees_names():
         return site.run("key", "test", "shop", "presence", "prices.tea", "--user=anna").rows[0]["may"]
 
     rights = ("--subscribe=user.{sub}", "--subscribe=room.{room}", "--subscribe=prices.>")
-    assert "who read prices.>. " in site.run("key", "add", "shop", f"--file={site.directory}/shop.pem", *rights).err
+    site.run("key", "add", "shop", f"--file={site.directory}/shop.pem", *rights)
+    assert not sees_names()
+    site.run("key", "set", "shop", "--presence=prices.>")
     assert sees_names()
     assert "not both" in site.run("key", "set", "shop", "--presence=none", "--presence=a").err
     assert not site.run("key", "set", "shop", "--presence=none", *rights).err

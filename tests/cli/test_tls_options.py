@@ -47,7 +47,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Encrypted]:
         try:
             assert process.stderr is not None
             next(line for line in map(json.loads, process.stderr) if line["event"] == "leader")
-            yield Encrypted(f"127.0.0.1:{port}", authority.issue("client"), files)
+            yield Encrypted(f"127.0.0.1:{port}", authority.issue("admin"), files)
         finally:
             process.terminate()
             process.wait(30)
@@ -65,16 +65,16 @@ def test_verbs_go_through_tls(node: Encrypted) -> None:
 
 def test_a_rule_binds_the_operator_too_and_the_nodes_certificate_is_the_way_out(node: Encrypted) -> None:
     to = ("--server", node.server)
-    made = node.run("key", "add", "cert:client", "--publish", "shop.>", "--format", "table", *to)
+    made = node.run("key", "add", "cert:admin", "--publish", "shop.>", "--format", "table", *to)
     assert (made.code, "no key" in made.err) == (0, True)
     assert node.run("publish", "shop.a", "x", *to).code == 0
     refused = node.run("publish", "a.b", "x", *to)
-    assert (refused.code, "'client' may not publish to 'a.b'; allowed: shop.>" in refused.err) == (1, True)
-    assert node.run("key", "remove", "cert:client", *to).code == 1
-    assert [row["key"] for row in node.run("key", "list", *to, shown=node.own).rows] == ["cert:client"]
-    revoked = node.run("key", "revoke", "cert:client", *to, shown=node.own)
-    assert (revoked.code, "--no-admin" in revoked.err) == (1, True)
-    assert node.run("key", "remove", "cert:client", *to, shown=node.own).code == 0
+    assert (refused.code, "'admin' may not publish to 'a.b'; allowed: shop.>" in refused.err) == (1, True)
+    assert node.run("key", "remove", "cert:admin", *to).code == 1
+    assert [row["key"] for row in node.run("key", "list", *to, shown=node.own).rows] == ["cert:admin"]
+    revoked = node.run("key", "revoke", "cert:admin", *to, shown=node.own)
+    assert (revoked.code, node.run("publish", "shop.a", "x", *to).code) == (0, 1)
+    assert node.run("key", "set", "cert:admin", "--full", *to, shown=node.own).code == 0
     assert node.run("publish", "a.b", "x", *to).code == 0
 
 
@@ -105,7 +105,7 @@ def test_a_local_cluster_without_tls_does_not_care_what_others_have(node: Encryp
 def test_with_a_directory_its_nodes_settings_decide(tmp_path: Path, text: str, shown: str | None) -> None:
     """A cluster on this machine needs no exported variables, and those that are exported belong to another one."""
     authority = Authority(tmp_path)
-    files = {"n1": authority.issue("n1", "127.0.0.1"), "client": authority.issue("client")}
+    files = {"n1": authority.issue("n1", "127.0.0.1"), "client": authority.issue("admin")}
     (tmp_path / "node.toml").write_text(text)
     tls_options.use(*files["client"].paths)
     try:
@@ -136,7 +136,7 @@ def test_files_that_make_no_sense_are_wrong_usage(node: Encrypted, tmp_path: Pat
 
 
 def test_a_key_may_come_from_a_pipe(tmp_path: Path) -> None:
-    files, (reading, writing) = Authority(tmp_path).issue("client"), os.pipe()
+    files, (reading, writing) = Authority(tmp_path).issue("admin"), os.pipe()
     with open(reading, "rb"):
         with open(writing, "wb") as pipe:
             pipe.write(files.key.read_bytes())

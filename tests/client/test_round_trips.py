@@ -100,7 +100,7 @@ def contexts(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[ssl.SSLCon
     if not request.param:
         return None, None
     authority = Authority(tmp_path / "ca")
-    node, client = authority.issue("node", ADDRESS.host), authority.issue("client")
+    node, client = authority.issue("node", ADDRESS.host), authority.issue("admin")
     return server_context(node), client_context(client)
 
 

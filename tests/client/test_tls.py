@@ -38,7 +38,7 @@ def secured(tmp_path: Path) -> Iterator[Secured]:
 
 
 def test_a_client_publishes_and_reads(secured: Secured, backend: str) -> None:
-    context = client_context(secured.ours.issue("client"))
+    context = client_context(secured.ours.issue("admin"))
     large = bytes(range(256)) * 3_000
 
     async def main() -> None:
@@ -60,7 +60,7 @@ def test_messages_that_are_published_one_by_one_share_one_connection(
     """Their callers write to the socket themselves. A rest that is left must not be encrypted again."""
     spy = SocketSpy(monkeypatch)
     spy.write = PARTS.get(taken, spy.write)
-    context = client_context(secured.ours.issue("client"))
+    context = client_context(secured.ours.issue("admin"))
 
     async def main() -> None:
         with anyio.fail_after(20):
@@ -76,7 +76,7 @@ def test_messages_that_are_published_one_by_one_share_one_connection(
 
 
 def test_a_subscriber_goes_on_when_its_connection_breaks(secured: Secured, backend: str) -> None:
-    context = client_context(secured.ours.issue("client"))
+    context = client_context(secured.ours.issue("admin"))
 
     async def main() -> None:
         with anyio.fail_after(20):
@@ -94,7 +94,7 @@ def test_a_subscriber_goes_on_when_its_connection_breaks(secured: Secured, backe
 
 
 def test_a_program_without_a_loop(secured: Secured) -> None:
-    context = client_context(secured.ours.issue("client"))
+    context = client_context(secured.ours.issue("admin"))
     with lanyinglog.sync.connect(secured.cluster.servers, tls=context) as client:
         assert client.publish("a", b"x").seq == 1
 
@@ -104,11 +104,11 @@ def _without_certificate(secured: Secured) -> ssl.SSLContext:
 
 
 def _of_another_authority(secured: Secured) -> ssl.SSLContext:
-    return client_context(replace(secured.theirs.issue("client"), ca=secured.ours.file))
+    return client_context(replace(secured.theirs.issue("admin"), ca=secured.ours.file))
 
 
 def _that_trusts_another(secured: Secured) -> ssl.SSLContext:
-    return client_context(replace(secured.ours.issue("client"), ca=secured.theirs.file))
+    return client_context(replace(secured.ours.issue("admin"), ca=secured.theirs.file))
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ def test_a_client_that_is_not_the_clusters_is_not_heard(
 
 
 def test_a_node_must_be_named_by_its_certificate(secured: Secured, backend: str) -> None:
-    context = client_context(secured.ours.issue("client"))
+    context = client_context(secured.ours.issue("admin"))
     elsewhere = secured.cluster.servers[0].replace("127.0.0.1", "localhost")
 
     async def main() -> None:
@@ -155,7 +155,7 @@ def test_a_renewed_certificate_is_shown_to_the_next_client(secured: Secured) -> 
     other = secured.theirs.issue("node", "127.0.0.1")
     for new, old in zip(other.paths, secured.node.paths, strict=True):
         old.write_bytes(new.read_bytes())
-    context = client_context(secured.theirs.issue("client"))
+    context = client_context(secured.theirs.issue("admin"))
     with lanyinglog.sync.connect(secured.cluster.servers, tls=context) as client:
         assert client.publish("a", b"x").seq == 1
 
@@ -167,7 +167,7 @@ def test_a_silent_peer_without_a_certificate_takes_no_clients_place(
     monkeypatch.setattr("client.loopback.LIMITS", replace(LIMITS, connections_max=8))
     monkeypatch.setattr("lanyinglog.session.handshakes.WAITING_MAX", 4)
     authority = Authority(tmp_path)
-    context = client_context(authority.issue("client"))
+    context = client_context(authority.issue("admin"))
 
     async def main(server: str) -> None:
         host, port = server.split(":")
@@ -194,5 +194,5 @@ def test_silence_and_junk_cost_their_own_connection(secured: Secured) -> None:
                         await stream.receive()
 
     virtual_time.run(main)
-    with lanyinglog.sync.connect(secured.cluster.servers, tls=client_context(secured.ours.issue("client"))) as client:
+    with lanyinglog.sync.connect(secured.cluster.servers, tls=client_context(secured.ours.issue("admin"))) as client:
         assert client.publish("a", b"x").seq == 1

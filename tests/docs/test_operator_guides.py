@@ -62,7 +62,7 @@ def test_init_writes_a_cluster_that_can_be_checked_and_extended(guide: Guide) ->
 @follows("tls.md")
 def test_certificates_from_openssl_are_limited_by_rules(guide: Guide) -> None:
     issue = guide.take("openssl req", {"IP:10.0.0.1": "IP:127.0.0.1"})
-    guide.shell(f"{issue}issue till DNS:till.invalid\nissue stranger DNS:stranger.invalid")
+    guide.shell(f"{issue}issue till DNS:till.invalid\nissue ops DNS:ops.invalid")
     Path("node.toml").write_text(guide.node_settings(guide.take("tls_cert = ")))
     guide.start("lanyinglog node --config node.toml").wait_for('"ready"')
 
@@ -70,22 +70,24 @@ def test_certificates_from_openssl_are_limited_by_rules(guide: Guide) -> None:
         certificate = f"--tls-cert {name}.pem --tls-key {name}.key --tls-ca ca.pem"
         return guide.command(f"lanyinglog {certificate} publish shop.orders.eu tea").code == 0
 
-    until(lambda: may_publish("app"))
+    until(lambda: may_publish("admin"))
     guide.run("export LANYINGLOG_TLS_CERT", {THREE_SERVERS: guide.server, "log1:7420": guide.server})
-    use_certificate(guide, "app", "ca.pem")
+    use_certificate(guide, "admin", "ca.pem")
     program: dict[str, Any] = {}
     exec(guide.take("import ssl", {THREE_SERVERS: guide.server}), program)
     asyncio.run(program["main"]())
     assert stored(guide, "orders.eu") == ["17 lots at 4.25"]
 
+    assert not may_publish("till") and not may_publish("ops")
     guide.run("key add cert:till")
-    guide.run("key add cert:app")
-    until(lambda: not may_publish("stranger"))
-    assert may_publish("till")
-    guide.run("key remove", {"log1:7420": guide.server})
-    until(lambda: may_publish("stranger"))
-    guide.run("key set cert:till")
-    until(lambda: not may_publish("till"))
+    guide.run("key add cert:ops")
+    assert may_publish("till") and may_publish("ops")
+    guide.run("key revoke cert:till")
+    assert not may_publish("till")
+    guide.shell("lanyinglog key add 'cert:*'")
+    assert not may_publish("admin")
+    guide.run("key add cert:admin", {"log1:7420": guide.server})
+    assert may_publish("admin")
 
 
 @follows("pusher.md")

@@ -75,7 +75,7 @@ async def test_a_publish_only_rule_allows_publishing_and_forbids_reading(tmp_pat
     fill(service, [batch(1, "salaries", producer=2)])
     async with secured(tmp_path, service) as node:
         await node.rule("cert:till", publish=["shop.orders.>"])
-        till, other = await node.client("till"), await node.client("app")
+        till, other = await node.client("till"), await node.client("admin")
         before = service.last_seq
         await till.publish(batch(1, "shop.orders.eu"), 1, Acked)
         for asked in (
@@ -94,7 +94,7 @@ async def test_a_publish_only_rule_allows_publishing_and_forbids_reading(tmp_pat
 @pytest.mark.parametrize("is_answered", [True, False])
 async def test_an_operator_who_restricts_itself_gets_the_reply_and_nothing_more(tmp_path: Path, is_answered) -> None:
     async with secured(tmp_path, MemoryLogService()) as node:
-        operator, idle = await node.client("ops"), await node.client("ops")
+        operator, idle = await node.client("admin"), await node.client("admin")
         key_set, may_answer = node.context.operations["key_set"], trio.Event()
 
         async def slow_key_set(**values):
@@ -103,17 +103,17 @@ async def test_an_operator_who_restricts_itself_gets_the_reply_and_nothing_more(
             return row
 
         node.context.operations = {**node.context.operations, "key_set": slow_key_set}
-        await operator.send(OperationRequest("key_set", {"key": "cert:ops", "public": MARK}), 1)
+        await operator.send(OperationRequest("key_set", {"key": "cert:admin", "public": MARK}), 1)
         await idle.expect_error("forbidden", 0)
         await operator.send(Publish(batch(1, "a")), 2)
         await all_idle()  # it gets no reply, because the new rights might allow it
         if is_answered:
             may_answer.set()
-            assert (await operator.expect(OperationReply, 1)).answer["key"] == "cert:ops"
+            assert (await operator.expect(OperationReply, 1)).answer["key"] == "cert:admin"
         await operator.expect_error("forbidden", 0)
 
 
-async def test_a_program_without_a_rule_pays_for_no_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_program_with_full_rights_pays_for_no_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     checked: list[object] = []
 
     def check(*asked: object) -> object:
@@ -124,6 +124,7 @@ async def test_a_program_without_a_rule_pays_for_no_checks(tmp_path: Path, monke
     monkeypatch.setattr(authorize, "check_publish", check)
     async with secured(tmp_path, MemoryLogService()) as node:
         await node.rule("cert:till", publish=["a"])
+        await node.rule("cert:app", full=True)
         for name, checks in (("app", 0), ("till", 2)):
             await (await node.client(name)).publish(batch(1, "a"), 1, Acked)
             assert len(checked) == checks
@@ -192,20 +193,20 @@ async def test_a_node_that_lacks_the_rules_sends_programs_to_another_one(tmp_pat
     fill(service, [batch(1, "salaries")])
     service.has_state = False
     async with secured(tmp_path, service) as node:
-        till, of_node = await node.client("till"), await node.client("n2", "127.0.0.1")
+        till, of_node = await node.client("admin"), await node.client("n2", "127.0.0.1")
         for asked in (Subscribe((">",), FIRST, PLENTY, PLENTY), Publish(batch(1)), OperationRequest("topics")):
             await till.send(asked, 1)
             await till.expect_error("not_leader", 1)  # to a client, this means that another node may do it
         assert len(await (await of_node.subscribe()).messages(1)) == 1
         service.has_state = True
         await till.expect_error("forbidden", 0)  # it may do more now
-        assert len(await (await (await node.client("till")).subscribe()).messages(1)) == 1
+        assert len(await (await (await node.client("admin")).subscribe()).messages(1)) == 1
 
 
 async def test_a_rule_change_records_the_certificates_name(tmp_path: Path) -> None:
     async with secured(tmp_path, MemoryLogService()) as node:
         await node.rule("cert:ops", admin=True)
-        for name in ("ops", "app"):
+        for name in ("ops", "admin"):
             client = await node.client(name)
             await client.ask(
                 OperationRequest("key_set", {"key": "cert:till", "public": MARK, "admin": name == "ops"}),
@@ -214,7 +215,7 @@ async def test_a_rule_change_records_the_certificates_name(tmp_path: Path) -> No
             )
         reader = await client.subscribe("$sys.access")
         reported = [json.loads(message.payload)["by"].split(" at ")[0] for message in await reader.messages(3)]
-        assert reported == ["somebody", "ops", "app"]
+        assert reported == ["somebody", "ops", "admin"]
 
 
 async def test_a_program_can_ask_what_it_may_do(tmp_path: Path) -> None:
@@ -222,11 +223,60 @@ async def test_a_program_can_ask_what_it_may_do(tmp_path: Path) -> None:
         await node.rule("cert:till", publish=["sales.{sub}"], watch=True)
         reported = {
             name: await (await node.client(name)).ask(OperationRequest("rights", {}), 1, OperationReply)
-            for name in ("till", "app")
+            for name in ("till", "admin")
         }
         assert reported["till"].answer["publish"] == ["sales.till"]
         assert (reported["till"].answer["user"], reported["till"].answer["admin"]) == ("till", False)
-        assert (reported["app"].answer["publish"], reported["app"].answer["admin"]) == (None, True)
+        assert (reported["admin"].answer["publish"], reported["admin"].answer["admin"]) == (None, True)
+
+
+async def test_a_certificate_without_a_rule_may_do_nothing_and_is_told_which_it_lacks(tmp_path: Path) -> None:
+    async with secured(tmp_path, MemoryLogService()) as node:
+        await node.rule("cert:Till", publish=[">"])
+        till = await node.client("till")
+        for asked in (
+            Publish(batch(1, "a")),
+            Subscribe(("a",), FIRST, PLENTY, PLENTY),
+            Subscribe(("_reply.5f0c",), FIRST, PLENTY, PLENTY),
+            OperationRequest("keys"),
+        ):
+            await till.send(asked, 2)
+            assert (await till.expect_error("forbidden", 2)).message.endswith("lanyinglog key add cert:till")
+
+
+async def test_a_rule_can_give_full_rights_to_a_certificate_alone(tmp_path: Path) -> None:
+    async with secured(tmp_path, MemoryLogService()) as node:
+        key_set = node.context.authenticator.key_set
+        await node.rule("cert:ops", full=True)
+        assert (await (await node.client("ops")).do("rights"))["publish"] is None
+        with pytest.raises(BadRequest, match="restrict it with --no-full"):
+            await key_set("cert:ops", publish=["a"])
+        for name, public in (("anyone", MARK), ("web", tokens.new_key()[1])):
+            with pytest.raises(BadRequest, match="only a certificate"):
+                await key_set(name, public=public, full=True)
+        await key_set("cert:ops", full=False, publish=["a"])
+        assert (await (await node.client("ops")).do("rights"))["publish"] == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("name", "rules"),
+    [
+        ("till", {"cert:till": {"publish": ["a"], "table_read": ["t"], "table_write": ["t"], "admin": True}}),
+        ("till", {"cert:till": {"full": True}}),
+        ("till", {"cert:*": {"publish": ["a"]}}),
+        ("admin", {}),
+    ],
+)
+async def test_a_revoked_certificate_is_disconnected_and_keeps_no_rights(tmp_path: Path, name, rules) -> None:
+    async with secured(tmp_path, MemoryLogService()) as node:
+        for rule, allowed in rules.items():
+            await node.rule(rule, **allowed)
+        connected = await node.client(name)
+        await node.context.authenticator.key_revoke(f"cert:{name}")
+        await connected.expect_error("forbidden", 0)
+        rights = await (await node.client(name)).do("rights")
+        assert {kind: value for kind, value in rights.items() if value not in ([], False, None)} == {"user": name}
+        assert rights["publish"] == []
 
 
 async def test_a_rule_is_no_key(tmp_path: Path) -> None:
@@ -234,8 +284,8 @@ async def test_a_rule_is_no_key(tmp_path: Path) -> None:
         authenticator = node.context.authenticator
         await node.rule("cert:till", publish=["a"])
         _, public = tokens.new_key()
-        with pytest.raises(BadRequest, match=r"key set --publish '' .* cert:till"):
-            await authenticator.key_revoke("cert:till")
+        with pytest.raises(BadRequest, match="omit --user"):
+            await authenticator.key_revoke("cert:till", "anna")
         for name, values in (
             ("cert:till", {"public": public}),
             ("cert:till", {"life_s": 9}),

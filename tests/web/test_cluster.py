@@ -170,7 +170,7 @@ def test_nothing_is_missing_or_doubled_while_the_leader_is_killed(cluster: Clust
 def test_nothing_is_missing_or_doubled_when_connections_break_anywhere(tmp_path: Path) -> None:
     """They are encrypted."""
     authority = Authority(tmp_path)
-    ours = authority.issue("program")
+    ours = authority.issue("admin")
     with loopback(3, tls=Tls(authority.issue("node", "127.0.0.1"))) as nodes:
         # The subscriber's backlog comes as one frame of up to 100 kB, so later connections must carry more.
         most = itertools.count(50_000, 5_000)

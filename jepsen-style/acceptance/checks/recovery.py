@@ -108,6 +108,7 @@ def _restore_with_tls(place: Cluster) -> int:
     run_cli("init", "--dir", str(old), "--hosts", hosts, "--port", str(place.port))
     run_cli("cert", "issue", "shop", "--dir", str(old))
     run_cli("cluster", "start", "--dir", str(old), "--no-pusher")
+    run_cli("key", "add", "cert:shop", "--publish", ">", "--dir", str(old))
     tls = ssl.create_default_context(cafile=old / "ca.pem")
     tls.load_cert_chain(old / "shop.pem", old / "shop.key")
     acknowledged: list[str] = []

@@ -19,6 +19,7 @@ from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers
 
 KEY = "contract"
 RIGHTS = {right: ["cell.>"] for right in ("publish", "subscribe", "groups", "table_read", "table_write")}
+RIGHTS["presence"] = ["cell.>"]
 TIMEOUT_S = 120
 PROMPT_S, PROMPT_TRIES_MAX = 0.03, 5
 

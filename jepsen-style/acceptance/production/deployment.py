@@ -67,7 +67,7 @@ class Deployment(Installation):
                 file.write_text(f"{file.read_text()}\n[limits]\nhot_cache_bytes_max = {2 << 20}\n")
         self.environment["LANYINGLOG_DATABASE"] = f"sqlite:///{self.database}"
         self.environment["LANYINGLOG_TIMEOUT"] = str(WAIT_S_MAX // 2)
-        self.run("cert issue shop --dir", self.files)
+        self.run("cert issue shop --host pusher.invalid --dir", self.files)
         self.tls = NewestFiles(Tls(TlsFiles(*(self.files / name for name in ("shop.pem", "shop.key", "ca.pem")))))
         self.pusher_settings = self.files / PUSHER / "pusher.toml"
         from_init = self.pusher_settings.read_text()
@@ -191,7 +191,7 @@ class Deployment(Installation):
         return [json.loads(row) for row in out.splitlines()]
 
     def add_key(self, key: str, rights: str) -> None:
-        self.run(f"key add {key} {rights} --file", self.directory / f"{key}.pem")
+        self.run(f"key add {key} {rights} --yes --file", self.directory / f"{key}.pem")
         token = self.token(key, "probe")
         wait_until(lambda: [f"{one} lacks {key}" for one in HOSTS if self.request(one, "/v1/rights", token)[0] != 200])
 

@@ -61,7 +61,7 @@ class Cluster:
         self._token = ""
         authority = Authority(directory)
         authority.issue("node", "127.0.0.1")
-        authority.issue("app")
+        authority.issue("app", "pusher.invalid")  # it has full permissions in every version
         (directory / "secret").touch(0o600)
         (directory / "secret").write_text(secrets.token_hex(32))
         self._nodes = [Node(name, stack) for name in ("n1", "n2", "n3")]

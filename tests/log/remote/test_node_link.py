@@ -31,12 +31,13 @@ def tls(tmp_path_factory) -> dict[str, Tls]:
 
 @asynccontextmanager
 async def node_with(tls, secret: bytes | None):
-    """The address of a node whose rule restricts the certificate of till."""
+    """The address of a node whose rules restrict the certificate of till, and give that of edge all rights."""
     listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
     serve = partial(serve_clients, listeners, MemoryLogService(), node="n1", cluster="shop", limits=Limits())
     async with trio.open_nursery() as nursery:
         context = await nursery.start(partial(serve, tls=tls["n1"], secret=secret))
         await context.authenticator.key_set("cert:till", public=MARK, publish=["orders"])
+        await context.authenticator.key_set("cert:edge", public=MARK, full=True)
         yield Address(*listeners[0].socket.getsockname())
         nursery.cancel_scope.cancel()
 
@@ -65,8 +66,8 @@ async def test_a_peer_has_all_rights(tls, node_secret, certificate, secret):
     [
         (SECRET, "edge", None, "needs the cluster's secret"),
         (SECRET, "edge", b"x" * 16, "another secret"),
-        (None, "till", None, "a rule restricts"),
-        (None, "till", SECRET, "a rule restricts"),
+        (None, "till", None, "lacks full permissions"),
+        (None, "till", SECRET, "lacks full permissions"),
     ],
 )
 async def test_any_other_client_is_refused_as_a_peer(tls, node_secret, certificate, secret, why):

@@ -98,6 +98,17 @@ async def test_a_dollar_topic_that_is_not_reserved_is_stored_and_hidden_from_lea
     await client.expect_nothing()
 
 
+async def test_a_reply_is_hidden_from_leading_wildcards(node, autojump_clock):
+    client, both = await node.connect(), await node.connect("both")
+    await client.subscribe("#", "+/a", "$share/g/#")
+    await both.subscribe("#", "_reply/a")
+    assert await client.publish("_reply/b", b"no") == 0
+    assert await client.publish("_reply/a", b"yes") == 0
+    assert await both.payloads(1) == [b"yes"]
+    await both.expect_nothing()
+    await client.expect_nothing()
+
+
 REFUSED = [
     (PublishPacket("$dead/x", b"", 1, 2), ReasonCode.TOPIC_NAME_INVALID),
     (PublishPacket("x" * 256, b"", 2, 2), ReasonCode.TOPIC_NAME_INVALID),
