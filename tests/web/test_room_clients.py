@@ -149,7 +149,7 @@ def test_the_command_line_warns_of_likely_slips(school, tmp_path):
     assert (removed.code, removed.rows[0]["users"]) == (1, 0)
     assert "has no members" in school.cli("room", "members", "4A").err
     assert "is a room" in school.cli("presence", "4a", "--once").err
-    key = school.cli("key", "add", "slip", "--file", str(tmp_path / "k.pem"), "--subscribe", "r.{room}.{user}")
+    key = school.cli("key", "add", "slip", "--file", str(tmp_path / "k.pem"), "--subscribe", "r.{room}.{user}", "--yes")
     assert "{user} in 'r.{room}.{user}' is plain text" in key.err
 
 
@@ -190,7 +190,7 @@ def test_a_key_gets_the_right_to_change_rooms_and_is_tested_against_the_users_ro
         return row["table_read"], row["table_write"]
 
     school.backend.rooms.add("5a", "tom", role="teacher")
-    options = "--file", str(tmp_path / "k.pem"), "--subscribe", "r.{room}", "--table-write", "t"
+    options = "--file", str(tmp_path / "k.pem"), "--subscribe", "r.{room}", "--table-write", "t", "--yes"
     assert table_rights("add", "k", *options, "--change-rooms") == (["push.rooms"], ["t", "push.rooms"])
     assert table_rights("set", "k", "--change-rooms-as", "teacher") == ([], ["t", "push.rooms:{room:teacher}"])
     for asked, code in (("subscribe r.5a", 0), ("subscribe r.5b", 1), ("change-room 5a", 0), ("change-room 5b", 1)):
