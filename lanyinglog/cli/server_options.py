@@ -29,12 +29,12 @@ public_port_options = stacked(
     click.option("--metrics-listen", metavar="H:P", help="Listen address for /metrics and /ready.  [off]"),
     click.option("--metrics-tls-listen", metavar="H:P", help="The same with TLS and client certificates.  [off]"),
     click.option("--web-listen", metavar="H:P", help="Listen address for the HTTP gateway.  [off]"),
-    setting_flag("--web-open", "Allow HTTP clients on this machine without a token."),
+    setting_flag("--web-open", "Allow HTTP clients of this account without a token."),
     setting_flag("--web-behind-proxy", "Declare that a reverse proxy terminates TLS for the HTTP gateway."),
     click.option("--web-proxy-hops", metavar="N", help="Trusted proxies that append to X-Forwarded-For.  [1]"),
     click.option("--web-origins", metavar="URL,...", help="Origins allowed to use the gateway (CORS).  [same origin]"),
     click.option("--mqtt-listen", metavar="H:P", help="Listen address for MQTT, usually port 1883.  [off]"),
-    setting_flag("--mqtt-open", "Allow MQTT clients on this machine without a token."),
+    setting_flag("--mqtt-open", "Allow MQTT clients of this account without a token."),
     setting_flag("--mqtt-unaltered", "Send control characters in MQTT topics and properties as they are, not as ~XX."),
     click.option(
         "--mqtt-tls-listen", metavar="H:P", help="Listen address for MQTT over TLS, usually port 8883.  [off]"
@@ -54,5 +54,5 @@ limit_option = click.option(
 )
 open_network_option = setting_flag(
     "--i-accept-an-open-unencrypted-port",
-    "Allow unencrypted ports beyond loopback. Anyone who can reach the port can read and write.",
+    "Allow unencrypted ports beyond loopback, and other accounts. Anyone who can reach the port can read and write.",
 )

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from lanyinglog.access.certificates import is_rule
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, command_here
 from lanyinglog.cli.terminal import output
@@ -22,6 +23,8 @@ def revoke(name: str, user: str | None, keep_devices: bool, yes: bool, client: C
 
     If KEY has --push, --user also removes all the user's devices, and lists them. Each app registers its device again
     when it starts. Those that a backend has added must be added again.
+
+    With a rule such as cert:NAME as KEY, this takes away all its permissions.
     """
     if user is None and not yes and (logins := logins_of(client, name)):
         output.confirm(f"Also remove all logins of {name} ({logins:,}), whose passwords can't be recovered?")
@@ -29,6 +32,8 @@ def revoke(name: str, user: str | None, keep_devices: bool, yes: bool, client: C
     row = client.ask("key_revoke", key=name, user=user, **options)
     removed = f"; logins removed: {row['removed_logins']:,}" if row.get("removed_logins") else ""
     summary = f"revoked the existing tokens of {user or 'all users'} for key {name}{removed}"
+    if is_rule(name):
+        summary = f"the rule {name} allows nothing"
     output.print_result(row, summary, form=form)
     if row.get("removed_devices") and output.is_table(form):
         _print_devices(row["removed_devices"])

@@ -345,7 +345,7 @@ def _explain(rule: str) -> None:
         output.note("if it applies to you too, a node's certificate (--dir or --tls-cert) still has full access")
     elif rule == ANYONE:
         output.note("anyone who can reach an HTTP port may do this without a token, and nothing else")
-        output.note("a node with web_open still lets clients on its own machine publish, subscribe and watch")
+        output.note("a node with web_open still lets clients of its own account publish, subscribe and watch")
         return
     else:
         output.note(f"{rule} applies to clients by their certificate, so there is no key file")

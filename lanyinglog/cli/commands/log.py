@@ -101,7 +101,7 @@ def _confirm_limits(log: str, parts: Sequence[Client], changes: Mapping[str, int
         question += f", and keep messages for {spelt_age(age_s)}"
     question += "?"
     if any(info.get("held_for") for info in infos):
-        question += " Those that a group holds go when it has finished them."
+        question += " If a group holds some, they go when it has finished them."
     output.confirm(question)
 
 

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 429a0ad7fb812da4 */
+/* lanyinglog, Apache-2.0, sources 9bbe713deb8912b7 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 429a0ad7fb812da4 */
+/* lanyinglog, Apache-2.0, sources 9bbe713deb8912b7 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

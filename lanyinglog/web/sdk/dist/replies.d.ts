@@ -3,14 +3,14 @@ import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.j
 import type { Logs } from "./logs.js";
 import type { Ack } from "./producer/publisher.js";
 export interface RequestOptions extends MessageOptions {
-    /** The topic on which the reply comes. A client with limited rights names a topic that it may read. */
+    /** The topic on which the reply comes. The responder must allow one that is not below `_reply`. */
     replyTopic?: string;
     /** Seconds for the whole exchange. */
     timeout?: number;
 }
 export interface ReplyOptions {
     headers?: Headers | null;
-    /** A filter that the requester's reply topic must match. Only one that names a reserved topic matches it. */
+    /** A filter of further topics to reply on, beside those below `_reply`. `>` matches no reserved topic. */
     allow?: string;
 }
 /** Builds the reply to `request`. The requester chooses its topic, and it is published with the responder's rights. */
