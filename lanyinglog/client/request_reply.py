@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import secrets
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, closing, contextmanager
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -17,10 +17,13 @@ from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.errors import BadRequest, LanyingError, NotSent, Rewound, Unavailable, UnknownLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.content import CORRELATION_DATA, REPLIES, RESPONSE_TOPIC, Headers
-from lanyinglog.format.topics import check_filter, check_published, matcher
+from lanyinglog.format.topics import REPLY_PREFIX, check_filter, check_published, matcher
 
 REPLY_TOPICS_MAX = 16
 """How many reply topics one client may use. Each needs a connection."""
+SINGLE_USE = "\0"
+"""In place of a reply topic: a new one for this request alone. It is for a client that requests on behalf of others,
+because whoever knows a reply topic may read it."""
 _ID_BYTES = 12
 
 
@@ -71,16 +74,21 @@ class ReplyTopic:
         self._awaited: dict[str, AwaitedReply] = {}
         self._opened: anyio.Event | None = None
         self._failure: LanyingError | None = None
+        self._receiving = anyio.CancelScope()
 
     async def open(self) -> None:
         """Subscribes if necessary, and returns once no later reply can be missed. Raises `NotSent`."""
         if self._opened is None:
             self._opened = anyio.Event()
-            self._tasks.start_soon(self._receive, self._subscribe(), self._opened)
+            self._receiving = anyio.CancelScope()
+            self._tasks.start_soon(self._receive_until_closed, self._subscribe(), self._opened)
         opened = self._opened
         await opened.wait()
         if self._opened is not opened:
             raise NotSent(f"can't subscribe to {self._topic} for the reply: {self._failure}")
+
+    def close(self) -> None:
+        self._receiving.cancel()
 
     @contextmanager
     def expecting(self) -> Iterator[AwaitedReply]:
@@ -90,6 +98,12 @@ class ReplyTopic:
             yield self._awaited[correlation]
         finally:
             del self._awaited[correlation]
+
+    async def _receive_until_closed(
+        self, opening: AbstractAsyncContextManager[Subscription], opened: anyio.Event
+    ) -> None:
+        with self._receiving:
+            await self._receive(opening, opened)
 
     async def _receive(self, opening: AbstractAsyncContextManager[Subscription], opened: anyio.Event) -> None:
         self._failure = NotSent("the client is closed")
@@ -124,14 +138,27 @@ class ReplyTopics:
 
     def __init__(self, tasks: TaskGroup, subscribe: Callable[[str], Subscription]) -> None:
         self._tasks, self._subscribe = tasks, subscribe
-        self._own = f"_reply.{secrets.token_hex(_ID_BYTES)}"
+        self._own = _new_topic()
         self._topics: dict[str, ReplyTopic] = {}
 
-    def get(self, topic: str | None) -> ReplyTopic:
-        """Returns the `ReplyTopic` of ``topic``, or for None the client's own. Raises `BadTopic` or `BadRequest`."""
+    @contextmanager
+    def using(self, topic: str | None) -> Iterator[ReplyTopic]:
+        """Yields the `ReplyTopic` of ``topic``, or for None the client's own. Raises `BadTopic` or `BadRequest`."""
+        if topic != SINGLE_USE:
+            yield self._lasting(topic)
+            return
+        name = _new_topic()
+        with closing(ReplyTopic(name, self._tasks, lambda: self._subscribe(name))) as replies:
+            yield replies
+
+    def _lasting(self, topic: str | None) -> ReplyTopic:
         name = self._own if topic is None else check_published(topic)
         if name not in self._topics:
             if len(self._topics) >= REPLY_TOPICS_MAX:
                 raise BadRequest(f"a client uses at most {REPLY_TOPICS_MAX} reply topics: requests can share one")
             self._topics[name] = ReplyTopic(name, self._tasks, lambda: self._subscribe(name))
         return self._topics[name]
+
+
+def _new_topic() -> str:
+    return f"{REPLY_PREFIX}{secrets.token_hex(_ID_BYTES)}"

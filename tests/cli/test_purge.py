@@ -73,3 +73,14 @@ def test_it_deletes_retained_messages_in_any_log_and_a_new_log_keeps_them(cluste
         assert retained() == ["place.car.anna", "place.car.ben", "place.home.ben"]
         client.purge("place.car.anna")
         assert retained() == ["place.car.ben", "place.home.ben"]
+
+
+def test_a_dead_letter_can_be_redriven_after_its_topic_has_got_a_log(cluster):
+    with lanyinglog.sync.connect(cluster.server, timeout=60) as client:
+        rejected(client, "moved", [("eu", "an order")])
+        created = run("log", "create", "eu", "--topics=moved.eu", "--purge", "--yes", f"--dir={cluster.directory}")
+        assert created.code == 0, created.err
+        main = client.log("main")
+        main.ask("letters_redrive", group="moved")
+        with main.work("moved") as jobs:
+            assert jobs.next_job(60).text == "an order"

@@ -47,6 +47,7 @@ async def test_a_token_that_may_only_publish_gets_the_reply_to_its_request() -> 
         async with port.client.subscribe("ask") as requests:
             found = [await anext(requests), await anext(requests)]
         assert all(one.headers.items() >= {**JSON, "traceparent": PARENT}.items() for one in found)
+        assert len({one.headers["response-topic"] for one in found}) == 2, "or each could read the other's reply"
         for one in reversed(found):
             await port.client.reply(one, {"double": 2 * one.json()})
 

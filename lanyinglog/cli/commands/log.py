@@ -138,8 +138,8 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
     """Purge the current messages of the topics that match FILTER.
 
     Nobody can read them afterwards. It also drops their pending dead letters, and deletes the topics' retained MQTT
-    messages. Other topics and all seqs are unchanged. The messages stay on disk until retention has passed them. The
-    command says when that will be.
+    messages. A dropped dead letter can still be read in $dead.GROUP. Other topics and all seqs are unchanged. The
+    messages stay on disk until retention has passed them. The command says when that will be.
     """
     stats = client.topics(filter, limit=_PREVIEW_TOPICS_MAX)
     at_least = "at least " if len(stats) == _PREVIEW_TOPICS_MAX else ""

@@ -1,13 +1,14 @@
 """``POST /v1/request/TOPIC``: publishes a request, and responds with its reply.
 
-The node's own client receives the reply, on one subscription for all callers, and recognises it by a random id. So a
-caller needs no right to subscribe, and gets only the reply to its own request.
+The node's own client receives the reply, on a topic for this request alone. The caller learns that topic, and may then
+read it, so no other caller's reply may go there.
 """
 
 from __future__ import annotations
 
 from http import HTTPStatus
 
+from lanyinglog.client.request_reply import SINGLE_USE
 from lanyinglog.errors import BadRequest, LanyingError, Outcome, OutcomeUnknown
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.content import CONTENT_TYPE
@@ -43,7 +44,9 @@ async def _request(request: Request) -> Response | None:
     reply = None
     try:
         async with request.watch_disconnect(can_resume=False):
-            reply = await client.request(topic, payload, key=key, headers=headers, timeout=timeout)
+            reply = await client.request(
+                topic, payload, key=key, headers=headers, reply_topic=SINGLE_USE, timeout=timeout
+            )
     except TimeoutError as error:
         return problem(OutcomeUnknown(str(error)), if_unknown=_NO_REPLY)
     if reply is None:
