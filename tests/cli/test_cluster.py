@@ -26,7 +26,8 @@ from lanyinglog.cli.program import run as run_here
 from lanyinglog.diagnostics.node_table import silent_row
 from lanyinglog.diagnostics.quorum import StartupCheck
 from lanyinglog.errors import ConfigError
-from lanyinglog.node.settings import TLS_KEYS, load_node_config
+from lanyinglog.node.settings import load_node_config
+from lanyinglog.process.settings import TLS_KEYS
 
 
 def test_start_starts_what_is_not_running_and_waits_until_it_has_caught_up(cluster: Cluster) -> None:

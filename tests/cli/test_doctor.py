@@ -37,7 +37,7 @@ from lanyinglog.diagnostics.checks import (
 )
 from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.node_table import NodeReport
-from lanyinglog.errors import StoreError, UnsupportedVersion
+from lanyinglog.errors import StoreError
 from lanyinglog.net.tls.context import Certificate
 from lanyinglog.raft.status import ADVICE_SEPARATOR
 from lanyinglog.session.registry import ClientInfo, ClientRegistry
@@ -252,8 +252,8 @@ def test_advice_names_the_log_of_a_group() -> None:
     letters, workers = check_groups(groups)
     assert "lanyinglog dlq list --log main mail" in letters.advice
     assert "lanyinglog group remove --log inbox.1 mail" in workers.advice
-    (held,) = of_log("inbox.1", check_retention({**LOG, "held_bytes": 9}))
-    assert "lanyinglog group remove --log inbox.1 mail" in held.advice
+    (held,) = of_log("inbox.1", check_retention({**LOG, "held_bytes": 9, "log": "inbox.1"}))
+    assert "lanyinglog group set --no-hold --log inbox.1 mail" in held.advice
 
 
 @pytest.mark.parametrize(
@@ -273,8 +273,11 @@ def test_advice_names_the_log_of_a_group() -> None:
         (check_groups([{**GROUP, "missed": 9}]), "removed unprocessed messages, in mail: up to 9"),
         (check_groups([{**GROUP, "group": "push.planner", "missed": 9}]), "in push.planner"),
         (check_groups([{**GROUP, "group": "push.clock", "missed": 9}]), None),
-        (check_retention({**LOG, "held_bytes": 9}), "less than 1 MiB is kept only because mail is behind or has no"),
-        (check_retention({**LOG, "held_bytes": 40 << 20}), "40 MiB are kept only because mail is behind"),
+        (check_retention({**LOG, "held_bytes": 9}), "less than 1 MiB is kept only because the group mail has"),
+        (
+            check_retention({**LOG, "held_bytes": 40 << 20}),
+            "40 MiB are kept only because the group mail has unfinished",
+        ),
         (check_retention({**LOG, "problem": "entry 7 fails its CRC32C"}), "entry 7 fails"),
         (check_log_info({**LOG, "table_bytes": 6 << 30, "max_table_bytes": 8 << 30, "unindexed_entries": 9_000}), None),
         (check_log_info({**LOG, "table_bytes": 7 << 30, "max_table_bytes": 8 << 30}), "7,168 MiB of 8,192"),
@@ -297,11 +300,12 @@ def test_messages_that_wait_for_a_person_are_a_problem(found: Iterator[Finding],
         ("webhook.shop", {"filters": ["$push.webhook.shop"]}, "pusher"),
         ("webhook.shop", {"filters": ["$push.webhook.shop"], "members": 1}, "webhook info shop"),
         ("webhook.shop", {"filters": ["$push.webhook.shop"], "paused": True}, "webhook resume shop"),
-        ("webhook.mine", {"filters": ["orders"]}, "group remove webhook.mine"),
+        ("webhook.mine", {"filters": ["orders"]}, "group set --no-hold webhook.mine"),
     ],
 )
 def test_nobody_is_advised_to_remove_a_group_of_the_pusher(name: str, row: dict[str, object], command: str) -> None:
-    [finding] = check_log_info({**LOG, "held_bytes": 9, "held_by": name}, [{"group": name, **row}])
+    group = {"group": name, "filters": ["$push.notify"], "paused": False, "members": 0, **row}
+    [finding] = check_log_info({**LOG, "held_bytes": 9, "held_by": name}, [group])
     assert finding.advice.endswith(f"lanyinglog {command}")
 
 
@@ -432,14 +436,6 @@ def test_the_doctor_has_a_long_log_searched_to_its_end(answers: list[tuple[int, 
     client = SimpleNamespace(ask=lambda verb, **_: told.pop(0))
     assert bool(list(check_groups(module._groups(client, 60.0)))) == waits
     assert not told
-
-
-def test_a_leader_of_a_release_without_groups_is_no_problem() -> None:
-    def ask(verb: str) -> None:
-        raise UnsupportedVersion(f"n1 does not support the operation {verb!r}")
-
-    client: Any = SimpleNamespace(ask=ask)
-    assert module._groups(client, 10) == []
 
 
 def test_the_groups_of_end_users_fail_nothing_and_hide_no_other_group():

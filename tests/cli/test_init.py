@@ -277,6 +277,10 @@ def test_ca_from_keeps_the_ca_and_nothing_else(prod, tmp_path):
     assert "has no ca.key" in run(*words, str(tmp_path)).err
     assert run(*words, str(prod)).code == 0
     files = [file.name for file in prod.iterdir() if file.is_file()]
-    assert {name for name in files if (new / name).read_bytes() == (prod / name).read_bytes()} == {"ca.key", "ca.pem"}
+    assert {name for name in files if (new / name).read_bytes() == (prod / name).read_bytes()} == {
+        "ca.key",
+        "ca.pem",
+        ".gitignore",
+    }
     assert (new / "ca.key").stat().st_mode & 0o077 == 0
     assert "omit --ca-from" in run(*words, str(prod), "--extend").err

@@ -20,6 +20,7 @@ from lanyinglog.errors import (
     BadBatch,
     BatchOutOfOrder,
     Busy,
+    Forbidden,
     LanyingError,
     NotLeader,
     NotSent,
@@ -29,7 +30,6 @@ from lanyinglog.errors import (
     Rewound,
     ShuttingDown,
     StorageFull,
-    TooManyTopics,
 )
 from lanyinglog.format.batch import parse_batch
 from lanyinglog.format.lineage import Era
@@ -87,7 +87,7 @@ class ModelLog:
             old = acks[batch.number - 1]
             return Stored(old.first_seq, old.count, old.timestamp, duplicate=True)
         if flight.batch.poison:
-            return TooManyTopics("never")
+            return Forbidden("never")
         acks.append(Stored(self.next_seq, batch.count, self.next_seq))
         self.next_seq += batch.count
         self.stored.append(flight.batch.index)
@@ -342,7 +342,7 @@ def test_an_answer_out_of_order_holds_a_batch_until_the_one_before_it_went_again
 def test_behind_a_refused_batch_the_others_go_on_under_a_new_id() -> None:
     producer = make()
     one, two, three = sent(producer, 3)
-    producer.failed(two, TooManyTopics("no"), Outcome.DEFINITE)
+    producer.failed(two, Forbidden("no"), Outcome.DEFINITE)
     assert producer.next_send() is None, "not before the first is settled"
     producer.acked(one, Stored(1, 1, 1))
     again = producer.next_send()
@@ -350,7 +350,7 @@ def test_behind_a_refused_batch_the_others_go_on_under_a_new_id() -> None:
     assert number_of(again) == 1
     assert parse_batch(again.encoded).producer != parse_batch(three.encoded).producer
     settled = {batch.index: result for batch, result in producer.take_settled()}
-    assert isinstance(settled[0], Stored) and isinstance(settled[1], TooManyTopics)
+    assert isinstance(settled[0], Stored) and isinstance(settled[1], Forbidden)
 
 
 def test_a_batch_that_can_not_be_encoded_fails_alone_and_takes_no_number() -> None:
@@ -371,10 +371,10 @@ def test_of_a_refused_batch_that_can_be_divided_only_what_is_wrong_fails() -> No
     log = ModelLog()
     first, *_ = sent(producer, 1)
     producer.push(Sealed(5))
-    producer.failed(first, TooManyTopics("no"), Outcome.DEFINITE)
+    producer.failed(first, Forbidden("no"), Outcome.DEFINITE)
     while (flight := producer.next_send()) is not None:
         if flight.batch.index == 2 or isinstance(answer := log.publish(flight), LanyingError):
-            producer.failed(flight, TooManyTopics("no"), Outcome.DEFINITE)
+            producer.failed(flight, Forbidden("no"), Outcome.DEFINITE)
         else:
             producer.acked(flight, answer)
     assert log.stored == [1, 4, 5]
@@ -418,7 +418,7 @@ def test_a_batch_that_went_once_without_an_answer_never_fails_for_sure() -> None
     (one,) = sent(producer, 1)
     producer.connection_lost()
     assert producer.next_send() is one
-    producer.failed(one, TooManyTopics("no"), Outcome.DEFINITE)
+    producer.failed(one, Forbidden("no"), Outcome.DEFINITE)
     assert [type(result) for _, result in producer.take_settled()] == [OutcomeUnknown]
 
 

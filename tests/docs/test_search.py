@@ -54,7 +54,7 @@ def search(page: Browser, words: str) -> list[str]:
         ("websocket fastapi", "web-frameworks.html#pydantic-models-and-a-websocket-in-fastapi"),
         ("cron", "faq.html#how-do-i-run-a-job-every-night-as-with-cron"),
         ("priority", "faq.html#can-i-give-some-jobs-priority"),
-        ("semantic versioning", "faq.html#will-an-upgrade-break-my-program"),
+        ("break my program", "faq.html#will-an-upgrade-break-my-program"),
         ("celery", "comparison.html#celery-and-redis-streams"),
         ("redis", "comparison.html#celery-and-redis-streams"),
     ],

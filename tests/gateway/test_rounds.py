@@ -12,7 +12,7 @@ from support.gateway.table_keys import _bearer, _service
 from support.virtual_time import all_idle
 
 from lanyinglog.client.network.connection import NodeConnection
-from lanyinglog.errors import NotLeader, OutcomeUnknown, StorageFull, TooManyTopics
+from lanyinglog.errors import Forbidden, NotLeader, OutcomeUnknown, StorageFull
 from lanyinglog.gateway.http import http
 from lanyinglog.gateway.http.exchange import Exchange
 from lanyinglog.gateway.storing import write_rounds
@@ -120,7 +120,7 @@ async def test_a_write_that_the_log_refuses_fails_no_other(leads, is_keyed, monk
 
         def refuse_b(batch, *, received, more=False):
             if any(run.topic == "b" for run in batch.runs):
-                raise TooManyTopics("not b")
+                raise Forbidden("not b")
             return submit(batch, received=received)
 
         monkeypatch.setattr(callers.service, "submit", refuse_b)

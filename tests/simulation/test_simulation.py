@@ -183,7 +183,7 @@ def test_a_crowded_run_of_mqtt_clients_has_joint_publishes() -> None:
 
 @pytest.mark.parametrize(("run", "event"), [("edges", "message from an edge"), ("logs", "log deleted")])
 def test_a_run_with_edges_or_logs_passes_and_is_deterministic(run: str, event: str) -> None:
-    first, second = (simulate(1, digest=True, only=run) for _ in range(2))
+    first, second = (simulate(5, digest=True, only=run) for _ in range(2))
     assert first.violation is None
     assert first.faults[event] and first.digest == second.digest
 

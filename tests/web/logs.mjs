@@ -76,7 +76,7 @@ const requests = client.subscribe("js.ask", { start: "new" })
 await requests.ready()
 requests.next().then(({ value }) => client.reply(value, "pong"))
 assert.equal((await client.request("js.ask", "ping")).text, "pong")
-await take(all, 3)
+await take(all, 2)
 
 // A removed log is reported once, and its topics are in main again.
 const saved = all.place

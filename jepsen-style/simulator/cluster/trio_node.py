@@ -132,7 +132,9 @@ class SessionServer:
         """The context that all sessions share."""
         node = self._node
         authenticator, cluster = Authenticator(node.service, "", is_open=True), node.committed_log.cluster
-        return StoredContext(node.service, authenticator, node.name, cluster, Limits())
+        context = StoredContext(node.service, authenticator, node.name, cluster, Limits())
+        context.registry.serves_all_accounts = True  # a simulated socket has no owner
+        return context
 
     def deliver(self, connection: Connection, message: tuple[int, Any] | bytes) -> None:
         """Delivers bytes, or a message as bytes. The first ones begin a session."""

@@ -44,9 +44,9 @@ def letter_without_removal() -> Sequence[Change]:
 def _takes_if(settles: Callable[[int | None], bool]) -> Change:
     original = Groups.take
 
-    def take(self: Groups, conditions: Any, letter: int | None) -> None:
+    def take(self: Groups, conditions: Any, letter: int | None, *more: int) -> None:
         if settles(letter):
-            original(self, conditions, letter)
+            original(self, conditions, letter, *more)
 
     return Groups, "take", take
 

@@ -150,7 +150,7 @@ def wait_until_read() -> None:
 
     No event tells that a pipe is empty, so it polls, ever less often.
     """
-    if sys.platform != "linux":  # others do not tell a pipe's writer how much is unread
+    if not IS_POSIX or sys.platform != "linux":  # others do not tell a pipe's writer how much is unread
         return
     if not stat.S_ISFIFO(os.fstat(STDOUT).st_mode):
         return

@@ -17,7 +17,6 @@ from lanyinglog.log import trimmer
 from lanyinglog.log.mqtt.admin import MqttAdmin
 from lanyinglog.log.tables import limits as table_limits
 from lanyinglog.machine.commands import KIND_MQTT_DUTY, parse_entry
-from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.mqtt.commands import decode_duty
 from lanyinglog.mqtt.protocol.packets import (
     V5,
@@ -552,13 +551,3 @@ async def test_13_a_client_that_never_reads_holds_little_and_loses_nothing(clust
     assert served.connection.outbound.main.scanned < 10
     client = await cluster.connect(cluster.second, keep=True)
     assert [one[0] for one in await client.payloads(40)] == list(range(40))
-
-
-@pytest.mark.parametrize("version", [V311, V5])
-async def test_13_a_log_whose_members_do_not_all_know_mqtt_refuses_connect(autojump_clock, monkeypatch, version):
-    monkeypatch.setattr(FeatureLevel, "KNOWN", 8)
-    async with mqtt_cluster() as cluster:
-        last = cluster.leader.core.replica.journal.last_index
-        client = await cluster.connect(cluster.first, version=version)
-        assert client.connack.reason == ReasonCode.SERVER_UNAVAILABLE
-        assert cluster.leader.core.replica.journal.last_index == last

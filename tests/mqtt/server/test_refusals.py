@@ -67,7 +67,7 @@ async def test_a_refused_message_is_reported_once_although_its_client_has_left(
         await trio.sleep(1)
     (row,), (line,) = await node.refusals(), lines
     assert (row["client_id"], row["action"], row["topic"], row["count"]) == ("lamp", "publish", topic, 1)
-    assert ("free disk space" if topic == "full" else "change the topic") in row["remedy"]
+    assert ("add disk space" if topic == "full" else "change the topic") in row["remedy"]
     assert (line["event"], line["topic"], line["why"], line["remedy"]) == (
         "mqtt_refused",
         topic,
