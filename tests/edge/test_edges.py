@@ -210,7 +210,7 @@ def test_a_forwarded_request_has_only_the_rights_of_its_client(site):
 
 def test_only_a_peer_may_act_for_a_client(site):
     claims = dict.fromkeys(("publish", "subscribe", "groups", "table_read", "table_write", "features"), ())
-    claims |= dict.fromkeys(("watch", "admin", "everywhere", "anonymous"), True)
+    claims |= dict.fromkeys(("watch", "admin", "everywhere", "anonymous", "may_hold"), True)
     claims |= dict.fromkeys(("user", "address", "program", "owner"), "")
     for server in (site.node, site.e1):
         with site.client(server, site.token("anna")) as anna:
