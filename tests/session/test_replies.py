@@ -2,7 +2,7 @@
 
 import pytest
 from session.harness import FIRST, PLENTY, batch, fill
-from session.test_certificates import secured
+from session.tls_node import secured
 from support.access.room_members import is_allowed, rights
 from support.memory_service import MemoryLogService
 

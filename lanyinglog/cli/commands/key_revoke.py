@@ -26,7 +26,7 @@ def revoke(name: str, user: str | None, keep_devices: bool, yes: bool, client: C
 
     With a rule such as cert:NAME as KEY, this takes away all its permissions.
     """
-    if user is None and not yes and (logins := logins_of(client, name)):
+    if user is None and not yes and (logins := len(client.ask("logins", key=name)["rows"])):
         output.confirm(f"Also remove all logins of {name} ({logins:,}), whose passwords can't be recovered?")
     options = {"keep_devices": True} if keep_devices else {}
     row = client.ask("key_revoke", key=name, user=user, **options)
@@ -48,7 +48,3 @@ def _print_devices(devices: list[dict[str, Any]]) -> None:
     rows = [device | {name: output.local_second(device[name]) for name in ("registered", "seen")} for device in devices]
     output.print_table(rows, ("id", "provider", "registered", "seen"))
     output.note("apps register theirs again when they start; add again those that a backend has added")
-
-
-def logins_of(client: Client, key: str) -> int:
-    return len(client.ask("logins", key=key)["rows"])

@@ -14,7 +14,7 @@ import click
 from lanyinglog.access.certificates import ADMIN, MARK, OTHERS, PUSHER_HOST, RULE, is_rule
 from lanyinglog.access.rights import ANYONE, Verifier
 from lanyinglog.cli import tls_options
-from lanyinglog.cli.commands.key_revoke import logins_of, revoke
+from lanyinglog.cli.commands.key_revoke import revoke
 from lanyinglog.cli.commands.key_test import may
 from lanyinglog.cli.commands.key_usage import free, usage
 from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
@@ -440,7 +440,7 @@ def remove(name: str, client: Client, form: str) -> None:
         effect = f"its clients get the permissions of {OTHERS}, or none if that rule does not exist"
     else:
         effect = "its tokens are now invalid"
-        if logins := logins_of(client, name):
+        if logins := len(client.ask("logins", key=name)["rows"]):
             effect += f", and its logins ({logins:,}) are refused until a key has this name again"
     output.print_result(row, f"removed {name}: {effect}", form=form)
 
