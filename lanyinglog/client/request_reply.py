@@ -76,13 +76,17 @@ class ReplyTopic:
         self._failure: LanyingError | None = None
         self._receiving = anyio.CancelScope()
 
-    async def open(self) -> None:
-        """Subscribes if necessary, and returns once no later reply can be missed. Raises `NotSent`."""
+    def start(self) -> anyio.Event:
+        """Subscribes if necessary. Returns an event that is set when that has succeeded or failed."""
         if self._opened is None:
             self._opened = anyio.Event()
             self._receiving = anyio.CancelScope()
             self._tasks.start_soon(self._receive_until_closed, self._subscribe(), self._opened)
-        opened = self._opened
+        return self._opened
+
+    async def open(self) -> None:
+        """Subscribes if necessary, and returns once no later reply can be missed. Raises `NotSent`."""
+        opened = self.start()
         await opened.wait()
         if self._opened is not opened:
             raise NotSent(f"can't subscribe to {self._topic} for the reply: {self._failure}")
@@ -147,6 +151,7 @@ class ReplyTopics:
         if topic != SINGLE_USE:
             yield self._lasting(topic)
             return
+        self._lasting(None).start()  # or the connection would close with each request's subscription
         name = _new_topic()
         with closing(ReplyTopic(name, self._tasks, lambda: self._subscribe(name))) as replies:
             yield replies
