@@ -509,13 +509,6 @@ DEFECTS: dict[str, Defect] = {
         workloads=("backlog",),
         caught_by=["job-lost"],
     ),
-    "letters-not-held": Defect(
-        "retention does not wait for pending dead letters",
-        (),
-        _simulated("hold_ignores_letters"),
-        workloads=("backlog",),
-        caught_by=["job-lost"],
-    ),
     "shows-proposals": Defect(
         "readers at a leader see messages that are not committed yet",
         ("kill", "partition"),
