@@ -173,6 +173,26 @@ class ProducerUnknown(BadRequest):
     advice = "restart with a new producer id and batch number 1; an unanswered attempt may have been stored"
 
 
+class KeyReused(BadRequest):
+    """An idempotency key is already stored with other content, or names a delayed message that was cancelled.
+
+    ``hint`` is ``SEQ:COUNT`` of the batch that the key has, or None if that is a delayed one.
+    """
+
+    code = "key_reused"
+    advice = "give new content a new key; if attempts may differ, let the key alone count, with identified_by"
+
+    @property
+    def first_seq(self) -> int:
+        """The seq of the first message that is stored under the key, or 0 for a delayed message."""
+        return int((self.hint or "0:0").partition(":")[0])
+
+    @property
+    def count(self) -> int:
+        """The number of messages that are stored under the key, or 0 for a delayed message."""
+        return int((self.hint or "0:0").partition(":")[2])
+
+
 class TooManyTopics(BadRequest):
     """The result of an old entry that had one topic too many. A log no longer limits its topics."""
 

@@ -13,9 +13,10 @@ from lanyinglog.client.consumer.cursor import nanoseconds
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Later
+from lanyinglog.client.producer.ids import key_id
 from lanyinglog.client.requests import calls, operations
 from lanyinglog.client.warning_sink import warn
-from lanyinglog.errors import BadRequest
+from lanyinglog.errors import BadRequest, KeyReused
 from lanyinglog.format.batch import encode_batch, encode_identity, encoded_with_owner
 from lanyinglog.format.delayed import check_delayed_id
 from lanyinglog.format.per_log import in_log
@@ -62,9 +63,10 @@ class When(NamedTuple):
             raise TypeError(f"at must be a datetime, not {at!r:.99}: for a number of seconds, use delay")
         if delay is not None and not (isinstance(delay, int | float) and 0 <= delay <= DELAY_S_MAX):
             raise BadRequest(f"delay must be 0 to {DELAY_S_MAX} seconds, not {delay!r}")
+        if at is not None and at.utcoffset() is None:
+            raise BadRequest(f"at has no time zone: give {at.isoformat()} one, or for local time call astimezone()")
         if at is not None and nanoseconds("at", at) < time.time_ns() - PAST_S_MAX * 10**9:
-            why = "check its zone" if at.tzinfo else "a datetime without a zone is local time"
-            warn(f"the time of a delayed message is in the past, so it is published at once: {why}", once=True)
+            warn("the time of a delayed message is in the past, so it is published at once", once=True)
         due_ns = None if at is None else nanoseconds("at", at)
         delay_ns = None if delay is None else int(delay * 1e9)
         return cls(due_ns, delay_ns)
@@ -81,8 +83,12 @@ async def schedule(
     owner: str,
     timeout: float,
 ) -> Later:
-    """Stores a delayed batch. With a ``name``, its producer and id depend only on that, ``when`` and ``identity``."""
+    """Stores a delayed batch. With a ``name``, its producer and id depend only on that, ``when`` and ``identity``.
+
+    Raises `KeyReused` if the name has another batch, or if this one was cancelled.
+    """
     producer = secrets.token_bytes(16)
+    idempotency_key = None
     if name is not None:
         if not isinstance(name, str) or not name:
             raise BadRequest(f"name must be a unique string like 'reminder-7', not {name!r:.99}")
@@ -92,12 +98,14 @@ async def schedule(
         about = sha256(f"delayed {due} {delay} {name}".encode()).digest()
         digest = sha256(about + encode_identity(identity)).digest()
         producer, id = digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
+        idempotency_key = key_id(name)
     batch = encoded_with_owner(encode_batch(producer, 1, runs), owner)
-    request = Delay(id, batch, when.due, when.delay, servers.log)
+    request = Delay(id, batch, when.due, when.delay, servers.log, idempotency_key)
     acked = await calls.store(servers, request, timeout=timeout)
     if acked.duplicate and name is not None:
-        fate = "published" if acked.first_seq else "cancelled"
-        warn(f"nothing is scheduled, because this delayed message was {fate} already: give a new one a new name or key")
+        if not acked.first_seq:
+            raise KeyReused("the delayed message with this idempotency key was cancelled, or has ended long ago")
+        warn("nothing is scheduled, because this delayed message was published already: give a new one a new key")
     return in_log(Later, servers.log)(id, acked.timestamp)
 
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from typing import cast
 
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.client.delayed import When
+from lanyinglog.client.delayed import When, schedule
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.client.producer.batching import BatchItem
@@ -16,6 +17,7 @@ from lanyinglog.client.producer.standalone import StandaloneBatch, batch_once, r
 from lanyinglog.client.requests import calls
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import Routes
+from lanyinglog.wire.fields import SEQ_MAX
 
 
 class ServerClient(Client):
@@ -48,18 +50,23 @@ class ServerClient(Client):
     async def schedule_for(
         self,
         owner: str,
-        name: str,
+        name: str | None,
         messages: Sequence[BatchItem],
         when: When,
         *,
         identified_by: Sequence[BatchItem] | None,
         timeout: float,
     ) -> Later:
-        """Schedules a batch idempotently, as `publish_batch_later` with a name does, on behalf of the user
-        ``owner``.
-        """
+        """Schedules a batch, as `publish_batch_later` does, on behalf of the user ``owner``."""
         runs, identity = repeatable_runs(messages, identified_by)
-        return await self._schedule(runs, when, name=name, identity=identity, owner=owner, timeout=timeout)
+        id = secrets.randbelow(SEQ_MAX) + 1  # consecutive ids would let users guess each other's
+
+        async def schedule_in(servers: Servers) -> Later:
+            return await schedule(
+                servers, runs, when, id=id, name=name, identity=identity, owner=owner, timeout=timeout
+            )
+
+        return await self._in_log_of(runs, schedule_in, timeout)
 
     def servers_of(self, log: str) -> Servers:
         return self._logs.servers(log)

@@ -10,10 +10,11 @@ stored entry is exactly the engine's command, and nothing is copied to add or st
     8   8   timestamp of the entry's first message, ns (hybrid logical clock, given by the leader)
     16  ..  commands: u8 kind, three zero bytes, u32 length, bytes
 
-Commands are in arrival order. Batches have kind 1, or 6 if they have preconditions (`transaction`). Kinds 18 and 19
-change MQTT sessions, and may have a batch too (`mqtt.commands`). Kind 21 stands for a batch that its conditions
-refused (`refusals`). Every other kind belongs to a part of the state (`state_machine.PARTS`). A membership change has
-an entry of its own: it takes effect as soon as it is in a node's log, and can be detected there without parsing.
+Commands are in arrival order. Batches have kind 1, or 6 if they have preconditions (`transaction`). Kind 24 is a
+batch whose precondition is its idempotency key. Kinds 18 and 19 change MQTT sessions, and may have a batch too
+(`mqtt.commands`). Kind 21 stands for a batch that its conditions refused (`refusals`). Every other kind belongs to a
+part of the state (`state_machine.PARTS`). A membership change has an entry of its own: it takes effect as soon as it is
+in a node's log, and can be detected there without parsing.
 
 A new leader's no-op is the single byte 1.
 """
@@ -25,7 +26,7 @@ from collections.abc import Sequence
 
 from lanyinglog.fixed import fixed
 from lanyinglog.format import levels
-from lanyinglog.format.batch import SkimmedBatch, skim_batch
+from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, SkimmedBatch, skim_batch
 
 NO_OP = b"\x01"
 KIND_BATCH = 1
@@ -49,7 +50,10 @@ KIND_LOGS = 20
 KIND_REFUSAL = 21
 KIND_AUDIT = 22
 KIND_SHORTEN_DELAYED = 23
+KIND_KEYED_BATCH = 24
+KIND_KEYED_DELAY = 25
 MQTT_KINDS = (KIND_MQTT_UPDATE, KIND_MQTT_DUTY)
+_JOINED_KINDS = (KIND_TRANSACTION, KIND_KEYED_BATCH, *MQTT_KINDS)
 SINCE = {
     KIND_BATCH: levels.LEVEL_MIN,
     KIND_SETTINGS: levels.LEVEL_MIN,
@@ -72,6 +76,8 @@ SINCE = {
     KIND_REFUSAL: levels.CONDITIONS_SINCE,
     KIND_AUDIT: 14,
     KIND_SHORTEN_DELAYED: 17,
+    KIND_KEYED_BATCH: levels.KEYS_SINCE,
+    KIND_KEYED_DELAY: levels.KEYS_SINCE,
 }
 """The feature level that each kind of command needs. A new kind needs a new level."""
 _HEAD = struct.Struct("<BBHIQ")
@@ -84,8 +90,8 @@ COMMANDS_MAX = 0xFFFF
 
 Command = tuple[int, bytes, SkimmedBatch | None]
 """The kind and body of a command, and its batch. Kind 1 is only a batch: its body is empty here, and its batch is None
-if it is malformed. The body of kinds 6, 18 and 19 is what precedes their batch. A plain tuple, because every node
-builds one per batch.
+if it is malformed. The body of kinds 6, 18, 19 and 24 is what precedes their batch. A plain tuple, because every
+node builds one per batch.
 """
 
 
@@ -136,7 +142,7 @@ def parse_entry(command: bytes) -> EntryView:
             return _EMPTY
         if kind == KIND_BATCH:
             commands.append((kind, b"", skim_batch(command, start, at)))
-        elif kind == KIND_TRANSACTION or kind in MQTT_KINDS:
+        elif kind in _JOINED_KINDS:
             commands.append((kind, *_split(command, start, at)))
         else:
             commands.append((kind, command[start:at], None))
@@ -147,7 +153,25 @@ def batch_of(kind: int, body: bytes) -> SkimmedBatch | None:
     """The batch of a command that is not in an entry yet, as `parse_entry` will find it. Offsets count in ``body``."""
     if kind == KIND_BATCH:
         return skim_batch(body, 0, len(body))
-    return _split(body, 0, len(body))[1] if kind == KIND_TRANSACTION or kind in MQTT_KINDS else None
+    if kind in _JOINED_KINDS:
+        return _split(body, 0, len(body))[1]
+    return None
+
+
+def batch_command(batch: bytes, idempotency_key: bytes | None) -> tuple[int, bytes]:
+    """The kind and body of the command that stores ``batch``."""
+    if idempotency_key is None:
+        return KIND_BATCH, batch
+    return KIND_KEYED_BATCH, join_transaction(idempotency_key, batch)
+
+
+def idempotency_key_of(kind: int, body: bytes) -> bytes | None:
+    """The idempotency key of a command that is not in an entry yet."""
+    if kind == KIND_KEYED_BATCH:
+        return _split(body, 0, len(body))[0]
+    if kind == KIND_KEYED_DELAY:
+        return body[:IDEMPOTENCY_KEY_BYTES]
+    return None
 
 
 def join_transaction(preconditions: bytes, batch: bytes) -> bytes:

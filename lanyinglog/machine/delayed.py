@@ -27,7 +27,7 @@ from typing import NamedTuple
 from sortedcontainers import SortedDict
 
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError
-from lanyinglog.format.batch import owner_of, sender_of, skim_batch
+from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, owner_of, sender_of, skim_batch
 from lanyinglog.format.levels import ALIKE_SINCE, DELAY_OUTCOMES_SINCE, END_USERS_SINCE, OWNERS_SINCE
 from lanyinglog.format.notifications import NOTIFY_TOPIC
 from lanyinglog.format.owners import SharedLimit, add_held
@@ -48,6 +48,8 @@ MOVED_NS_MAX = 1_000_000
 KEY = struct.Struct(">QQ")
 """When a batch is due (ns since the epoch), and its id, in this order."""
 _DELAY = struct.Struct(">Q")
+_KEYED = struct.Struct(f">{IDEMPOTENCY_KEY_BYTES}s?")
+"""An idempotency key, and whether the command that follows delays by a duration."""
 _SHORTEN = struct.Struct(f">{KEY.size}sI")
 """The key of a batch, and the number of messages that it must still have."""
 _OF_DELAY = b"d"
@@ -93,7 +95,7 @@ class DelayedBatches:
         self._ordinal = 0  # of the newest outcome
         self._fresh: dict[bytes, bytes | None] = {}  # rows that are in no checkpoint yet
 
-    def put(self, body: bytes, at: ApplyContext) -> int:
+    def put(self, body: bytes, at: ApplyContext, idempotency_key: bytes | None = None) -> int:
         """Applies a delay command (`encode_delay`) and returns the due time. A retry returns the original due time, by
         which the batch can be cancelled.
         """
@@ -105,6 +107,9 @@ class DelayedBatches:
         sender = sender_of(batch, runs)
         producer = at.producers.key_of(id, sender, is_first=number == 1)
         verdict = at.producers.verdict(producer, number)
+        if verdict is None:
+            # Without the id, another batch under the key is always an error. The reply could not name it.
+            verdict = at.producers.key_verdict(idempotency_key, b"", sender)
         if isinstance(verdict, LanyingError):
             raise verdict
         due = int(KEY.unpack(key)[0])
@@ -126,7 +131,8 @@ class DelayedBatches:
             raise BadRequest("another delayed batch has this time and id: give each a random id")
         # It has no seq yet, so the ack's seq field holds its due time.
         remembered_due = due if at.level >= ALIKE_SINCE else 0
-        at.producers.accept(producer, number, Stored(remembered_due, 0, at.timestamp), at.level, sender)
+        ack = Stored(remembered_due, 0, at.timestamp)
+        at.producers.accept(producer, number, ack, at.level, sender, idempotency_key)
         self.bytes += len(batch) - self.sizes.get(key, 0)
         self.sizes[key] = len(batch)
         self._fresh[key] = batch
@@ -189,18 +195,27 @@ class DelayedBatches:
             if not self.writers[table]:
                 del self.writers[table]
 
-    def put_for(self, body: bytes, at: ApplyContext) -> int:
+    def put_for(self, body: bytes, at: ApplyContext, idempotency_key: bytes | None = None) -> int:
         """Applies a command that delays a batch by a duration (`encode_delay_for`), remembers that duration, and
         returns the due time.
         """
         if len(body) < _DELAY.size:
             raise BadRequest("malformed delayed batch")
-        waiting, due = len(self.sizes), self.put(body[_DELAY.size :], at)
+        waiting, due = len(self.sizes), self.put(body[_DELAY.size :], at, idempotency_key)
         if len(self.sizes) > waiting:
             key = KEY.pack(due, KEY.unpack_from(body, _DELAY.size)[1])
             self.delays[key] = _DELAY.unpack_from(body)[0]
             self._fresh[key + _OF_DELAY] = body[: _DELAY.size]
         return due
+
+    def put_keyed(self, body: bytes, at: ApplyContext) -> int:
+        """Applies a delay command with an idempotency key (`encode_keyed`), and returns the due time."""
+        if len(body) < _KEYED.size:
+            raise BadRequest("malformed delayed batch")
+        idempotency_key, has_duration = _KEYED.unpack_from(body)
+        if has_duration:
+            return self.put_for(body[_KEYED.size :], at, idempotency_key)
+        return self.put(body[_KEYED.size :], at, idempotency_key)
 
     def cancel(self, body: bytes, at: ApplyContext) -> int:
         """Applies a command that cancels a delayed batch. Returns 1 if it was still pending, else 0."""
@@ -318,3 +333,8 @@ def encode_delay(due_ns: int, id: int, batch: bytes) -> bytes:
 def encode_delay_for(delay_ns: int, due_ns: int, id: int, batch: bytes) -> bytes:
     """The body of a command that delays ``batch`` by ``delay_ns``, which makes it due at ``due_ns``."""
     return _DELAY.pack(delay_ns) + encode_delay(due_ns, id, batch)
+
+
+def encode_keyed(idempotency_key: bytes, body: bytes, *, has_duration: bool) -> bytes:
+    """Adds ``idempotency_key`` to ``body``, which is from `encode_delay`, or with a duration `encode_delay_for`."""
+    return _KEYED.pack(idempotency_key, has_duration) + body

@@ -21,6 +21,7 @@ from lanyinglog.machine.commands import (
     KIND_DELAY_FOR,
     KIND_ERA,
     KIND_GROUP,
+    KIND_KEYED_DELAY,
     KIND_LEVEL,
     KIND_LOGS,
     KIND_MEMBERS,
@@ -67,6 +68,7 @@ PARTS: Sequence[tuple[bytes, type[Part], Mapping[int, Callable[[Any, bytes, Appl
         {
             KIND_DELAY: DelayedBatches.put,
             KIND_DELAY_FOR: DelayedBatches.put_for,
+            KIND_KEYED_DELAY: DelayedBatches.put_keyed,
             KIND_CANCEL: DelayedBatches.cancel,
             KIND_SHORTEN_DELAYED: DelayedBatches.shorten,
         },

@@ -13,8 +13,8 @@ from lanyinglog.format.conditions import Attempt, Refusal, RefusalReason
 class RefusedBatch(NamedTuple):
     """The command that records that a batch's conditions did not hold.
 
-    ``producer``, ``number`` and ``sender`` are the batch's, and ``topic`` is its first. For a transaction,
-    ``settles`` is that of its `transaction.Preconditions`.
+    ``producer``, ``number``, ``sender`` and ``idempotency_key`` are the batch's, and ``topic`` is its first. For a
+    transaction, ``settles`` is that of its `transaction.Preconditions`.
     """
 
     refusal: Refusal
@@ -24,25 +24,30 @@ class RefusedBatch(NamedTuple):
     topic: str
     attempt: Attempt | None = None
     settles: Sequence[tuple[str, int, int]] = ()
+    idempotency_key: bytes | None = None
 
     def encode(self) -> bytes:
         reason, position, seq = self.refusal
         batch = [self.producer, self.number, self.sender, self.topic]
-        return codec.pack([[int(reason), position, seq, *batch], list(self.attempt or ()), list(self.settles)])
+        fields: list[object] = [[int(reason), position, seq, *batch], list(self.attempt or ()), list(self.settles)]
+        if self.idempotency_key is not None:
+            fields.append(self.idempotency_key)
+        return codec.pack(fields)
 
     @classmethod
     def decode(cls, body: bytes) -> RefusedBatch:
         """Decodes the body of a refusal command. `BadRequest` for bytes that `encode` does not make."""
         try:
-            head, attempt, settles = codec.unpack(body)
+            head, attempt, settles, *optional = codec.unpack(body)
             reason, position, seq, producer, number, sender, topic = _typed(head, int, int, int, bytes, int, str, str)
             refusal = Refusal(RefusalReason(reason), position, seq)
             if position >= 1 << 16 or len(producer) != 16:
                 raise ValueError("its position or its producer is out of range")
             named = Attempt(*_typed(attempt, bytes, int)) if attempt else None
-            return cls(
-                refusal, producer, number, sender, topic, named, [_typed(settled, str, int, int) for settled in settles]
-            )
+            settles = [_typed(settled, str, int, int) for settled in settles]
+            if optional:
+                _typed(optional, bytes)
+            return cls(refusal, producer, number, sender, topic, named, settles, *optional)
         except (ProtocolError, TypeError, ValueError) as error:
             raise BadRequest(f"malformed refusal: {error}") from error
 

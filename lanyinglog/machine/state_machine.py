@@ -25,12 +25,19 @@ from collections.abc import Iterable, Iterator, Sequence
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, TooManyTopics, UnsupportedVersion
 from lanyinglog.fixed import fixed
 from lanyinglog.format import codec
-from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of, sender_of
+from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, SkimmedBatch, SkimmedRun, owner_of, sender_of
 from lanyinglog.format.levels import AUDIT_SINCE, OWNERS_SINCE, TABLES_SINCE, TOPICS_GO_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.format.topics import TABLE_PREFIX
 from lanyinglog.machine import legacy_topic_table
-from lanyinglog.machine.commands import KIND_ACCESS, KIND_REFUSAL, KIND_TRANSACTION, SINCE, parse_entry
+from lanyinglog.machine.commands import (
+    KIND_ACCESS,
+    KIND_KEYED_BATCH,
+    KIND_REFUSAL,
+    KIND_TRANSACTION,
+    SINCE,
+    parse_entry,
+)
 from lanyinglog.machine.parts import COMMANDS, COMMANDS_WITH_BATCH, PARTS, PRODUCERS_PART, StateParts
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purged
@@ -146,19 +153,31 @@ class StateMachine(StateParts):
                 break
         if kind == KIND_TRANSACTION:
             result = self._apply_transaction(index, body, batch, timestamp, runs)
-        else:
+        elif kind != KIND_KEYED_BATCH:
             result = self._apply_batch(index, batch, timestamp, runs, sender)
+        elif len(body) == IDEMPOTENCY_KEY_BYTES and SINCE[kind] <= self.level:
+            result = self._apply_batch(index, batch, timestamp, runs, sender, body)
+        else:
+            result = BadBatch(f"malformed command of kind {kind}")
         if changes and isinstance(result, Stored) and not result.duplicate:
             self.change_tables(changes, result, owner_of(entry, batch_runs))
         return result
 
     def _apply_batch(
-        self, index: int, batch: SkimmedBatch, timestamp: int, runs: list[RunLocation], sender: str
+        self,
+        index: int,
+        batch: SkimmedBatch,
+        timestamp: int,
+        runs: list[RunLocation],
+        sender: str,
+        idempotency_key: bytes | None = None,
     ) -> Result:
         """Stores a batch if it is the next of its producer. A retry gets the result of the first attempt (P4)."""
-        producer, number, batch_runs = batch
-        producer = self.producers.key_of(producer, sender, is_first=number == 1)
+        id, number, batch_runs = batch
+        producer = self.producers.key_of(id, sender, is_first=number == 1)
         verdict = self.producers.verdict(producer, number)
+        if verdict is None and idempotency_key is not None:
+            verdict = self.producers.key_verdict(idempotency_key, id, sender)
         if verdict is not None:
             return verdict
         if self.logs.is_active:
@@ -168,7 +187,7 @@ class StateMachine(StateParts):
         if not self._has_capacity_for(batch_runs):
             return TooManyTopics(f"batch {number} would create a topic, but the topic limit is reached")
         ack = self.store(index, batch_runs, timestamp, runs)
-        self.producers.accept(producer, number, ack, self.level, sender)
+        self.producers.accept(producer, number, ack, self.level, sender, idempotency_key)
         return ack
 
     def _apply_transaction(
@@ -220,6 +239,8 @@ class StateMachine(StateParts):
         else:
             producer = self.producers.key_of(refused.producer, refused.sender, is_first=refused.number == 1)
             earlier = self.producers.verdict(producer, refused.number)
+        if earlier is None:
+            earlier = self.producers.key_verdict(refused.idempotency_key, refused.producer, refused.sender)
         if earlier is None and refused.attempt is not None:
             earlier = self.producers.refusal_of(refused.attempt, refused.sender)
         if earlier is None and self.logs.is_active:

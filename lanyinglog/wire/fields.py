@@ -25,8 +25,8 @@ TEXT_BYTES_MAX = 8_192
 class Value:
     """The allowed values of a field or argument.
 
-    ``low`` and ``high`` bound a number, or the length of a list if ``items`` is given. ``high`` also bounds the bytes
-    of a string. A nullable field may be missing.
+    ``low`` and ``high`` bound a number, the length of bytes, or that of a list if ``items`` is given. ``high`` also
+    bounds the bytes of a string. A nullable field may be missing.
     """
 
     type: type
@@ -42,6 +42,8 @@ class Value:
             return self.or_null
         if type(value) is str:
             return self.type is str and len(value.encode(errors="replace")) <= self.high
+        if type(value) is bytes:
+            return self.type is bytes and self.low <= len(value) <= self.high
         if type(value) is list and self.items is not None:
             return self.type is list and self.low <= len(value) <= self.high and all(map(self.items.fits, value))
         return type(value) is self.type
@@ -50,6 +52,7 @@ class Value:
         of_items = f" of {self.low} to {self.high} values, each {self.items}" if self.items is not None else ""
         names = {str: f"a text of at most {self.high} bytes", dict: "an object", bool: "true or false"}
         names[list] = f"a list{of_items}"
+        names[bytes] = f"{self.high} bytes"
         return names.get(self.type, f"{self.low} to {self.high}") + (" or null" if self.or_null else "")
 
 

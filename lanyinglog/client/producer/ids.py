@@ -19,6 +19,11 @@ def once_id(name: str, identity: Sequence[RunParts]) -> bytes:
     return sha256(name_hash + encode_identity(identity)).digest()[:PRODUCER_BYTES]
 
 
+def key_id(name: str) -> bytes:
+    """The hash of the idempotency key ``name``. It is the `once_id` of a batch whose content does not count."""
+    return once_id(name, ())
+
+
 def numbered_id(name: str) -> bytes:
     """The producer of all batches that an HTTP client numbers itself under ``name``."""
     return sha256(f"numbered\0{name}".encode()).digest()[:PRODUCER_BYTES]

@@ -13,9 +13,10 @@ from typing import NamedTuple
 from lanyinglog.client import conditions as conditional
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.batching import BatchItem, BatchOptions, Source, prepare_batch, with_sorted_headers
-from lanyinglog.client.producer.ids import once_id
+from lanyinglog.client.producer.ids import key_id, once_id
 from lanyinglog.format.batch import RunParts, check_runs, encode_batch, encoded_with_owner
 from lanyinglog.format.conditions import Attempt, Requirement
+from lanyinglog.wire.requests import Publish
 
 _UNTRACED = Source(BatchOptions(), is_traced=False)
 """A source that adds no trace context. With a trace context in its headers, a repeated batch would not be the same."""
@@ -33,17 +34,18 @@ class StandaloneBatch:
     """What the log records a refusal under. Without an attempt, a refusal uses up ``number``."""
     owner: str = ""
     """The user whose share of the log's limits it counts against (`format.owners`). It needs full rights."""
+    idempotency_key: bytes | None = None
 
     def __post_init__(self) -> None:
         check_runs(self.runs)
 
-    def encode(self, servers: Servers) -> bytes:
-        """The batch for the log of ``servers``, which know the eras of the seqs in its conditions."""
+    def request(self, servers: Servers) -> Publish:
+        """The publish for the log of ``servers``, which know the eras of the seqs in its conditions."""
         conditions = b""
         if self.conditions:
             conditions = conditional.encode(self.conditions, servers, len(self.runs), self.attempt)
         encoded = encode_batch(self.producer, self.number, self.runs, conditions=conditions)
-        return encoded_with_owner(encoded, self.owner)
+        return Publish(encoded_with_owner(encoded, self.owner), servers.log, self.idempotency_key)
 
     def explaining(self, servers: Servers) -> AbstractContextManager[None]:
         """Gives a refusal in its block the condition that did not hold."""
@@ -79,11 +81,11 @@ def batch_once(
     conditions: Iterable[Requirement] = (),
     owner: str = "",
 ) -> StandaloneBatch:
-    """The batch of `Client.publish_once`. A log stores it once, however many processes send it."""
+    """The batch of `Client.publish_once`. A log stores it once, and no other batch under its ``name``."""
     runs, identity = repeatable_runs(messages, identified_by)
     producer = once_id(name, identity)
     required = conditional.checked(conditions)
     attempt = None
     if required:
         attempt = conditional.attempt_of(producer, required)
-    return StandaloneBatch(producer, 1, runs, required, attempt, owner)
+    return StandaloneBatch(producer, 1, runs, required, attempt, owner, key_id(name))

@@ -9,6 +9,8 @@ from lanyinglog.errors import BadRequest
 
 _SINGLE = ("authorization", "idempotency-key", "last-event-id", "origin")
 """Headers that are not lists. Conflicting values are rejected, because a proxy may have picked the other one."""
+ALIASES = {"x-idempotency-key": "idempotency-key"}
+"""Other names that clients use for a header."""
 _WEIGHT = re.compile(r";\s*q=([01](?:\.[0-9]*)?|\.[0-9]+)\s*(?:;|$)")
 
 
@@ -19,6 +21,7 @@ def combined(lines: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
     headers: dict[str, str] = {}
     for raw_name, raw_value in lines:
         name, value = raw_name.decode("ascii"), raw_value.decode("latin-1")
+        name = ALIASES.get(name, name)
         if name not in headers or name == "content-type":  # of several types the last counts, as in browsers
             headers[name] = value
         elif name not in _SINGLE:

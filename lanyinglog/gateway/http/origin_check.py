@@ -28,7 +28,7 @@ _PREFLIGHT = (
     (
         "access-control-allow-headers",
         "authorization, content-encoding, content-type, idempotency-key, if-match, if-none-match, last-event-id,"
-        " traceparent, tracestate",
+        " traceparent, tracestate, x-idempotency-key",
     ),
     ("access-control-allow-private-network", "true"),
     ("access-control-max-age", "600"),

@@ -18,6 +18,7 @@ from lanyinglog.errors import (
     CorruptEntry,
     Forbidden,
     HandoverFailed,
+    KeyReused,
     LanyingError,
     Lost,
     NoLeader,
@@ -50,6 +51,7 @@ _ADVICE: dict[type[LanyingError], str] = {
     AmbiguousLog: "to choose one log, add the query parameter log=NAME",
     WrongLog: "set the query parameter log to the log in hint, or omit it",
     UnknownLog: "POST /v1/do/logs lists the logs; the first is called main",
+    KeyReused: "give new content a new Idempotency-Key; if retries may differ, add the parameter identified_by=key",
     UnknownGroup: "POST /v1/do/groups lists the groups of all logs; a fetch with a filter creates one",
 }
 """Replaces advice that names a command, or a call of the Python client."""
@@ -68,6 +70,7 @@ STATUSES: dict[type[LanyingError], HTTPStatus] = {
     UnknownWebhook: HTTPStatus.NOT_FOUND,
     UnknownGroup: HTTPStatus.NOT_FOUND,
     **dict.fromkeys((UnknownAudience, UnknownBroadcast, UnknownLog), HTTPStatus.NOT_FOUND),
+    KeyReused: HTTPStatus(422),
     **dict.fromkeys((BadRequest, UnsupportedVersion), HTTPStatus.BAD_REQUEST),
     **dict.fromkeys((Lost, Rewound), HTTPStatus.CONFLICT),
     Conflict: HTTPStatus.PRECONDITION_FAILED,

@@ -15,7 +15,7 @@ class Pooled(NamedTuple):
 
 class Once(NamedTuple):
     """Says that a write's producer is derived from an idempotency key and the messages, so a retry at any node is a
-    duplicate.
+    duplicate. The log refuses other messages under that key.
     """
 
     name: str

@@ -28,7 +28,16 @@ from lanyinglog.client.producer.batching import PublishCall, encode
 from lanyinglog.client.producer.producer_pool import ProducerPool
 from lanyinglog.client.requests import calls
 from lanyinglog.client.shared_errors import copy_of
-from lanyinglog.errors import Conflict, LanyingError, NotSent, Outcome, OutcomeUnknown, UnverifiableCondition, WrongLog
+from lanyinglog.errors import (
+    Conflict,
+    KeyReused,
+    LanyingError,
+    NotSent,
+    Outcome,
+    OutcomeUnknown,
+    UnverifiableCondition,
+    WrongLog,
+)
 from lanyinglog.format.batch import encode_batch, parse_published
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.message_limits import check_messages
@@ -52,8 +61,8 @@ OPEN_S_MAX = 0.05
 CONNECT_S_MAX = 2.0
 _SKIPPED = NotSent("no way to the leader is open")
 """Stands for a first attempt that was not made. The client library then sends the batch, and connects for that."""
-_VERDICTS = (Conflict, UnverifiableCondition)
-"""The log's answers to a condition. It records them, so they are final even after a lost attempt."""
+_VERDICTS = (Conflict, UnverifiableCondition, KeyReused)
+"""The log's answers to a condition or a key. They follow from its state, and are final even after a lost attempt."""
 
 log = structlog.get_logger()
 
@@ -63,8 +72,9 @@ class _Submission:
     ``count`` messages and ``size`` bytes.
     """
 
-    def __init__(self, batch: bytes = b"") -> None:
+    def __init__(self, batch: bytes = b"", idempotency_key: bytes | None = None) -> None:
         self.batch = batch
+        self.idempotency_key = idempotency_key
         self.calls: list[PublishCall] = []
         self.count = 0
         self.size = 0
@@ -121,10 +131,10 @@ class WriteRounds:
         self._producers = pool
         self._open: dict[tuple[Servers, float], _WriteRound] = {}
 
-    async def store(self, batch: bytes, servers: Servers, timeout: float) -> Stored:
+    async def store(self, publish: Publish, servers: Servers, timeout: float) -> Stored:
         """Stores a batch that has its own producer. Errors are those of `calls.store`."""
         round = self._join(servers, timeout)
-        submission = _Submission(batch)
+        submission = _Submission(publish.batch, publish.idempotency_key)
         round.submissions.append(submission)
         await submission.ended.wait()
         return await _conclude(round, submission)
@@ -205,14 +215,14 @@ class WriteRounds:
             submission.settle(_SKIPPED)  # the client library connects, and knows slow links
             return
         round.lineage = conn.welcome.lineage
-        publish = Publish(self._encoded(submission, servers.log), servers.log)
+        publish = Publish(self._encoded(submission, servers.log), servers.log, submission.idempotency_key)
         request = conn.submit(publish, partial(submission.on_reply, servers.log))
         requests.callback(conn.forget, request)
 
     def _propose(self, round: _WriteRound, submission: _Submission) -> None:
         """Gives the batch to the proposer of this process, which leads its log."""
         round.lineage = self._reader.lineage
-        parsed = parse_published(self._encoded(submission, round.servers.log))
+        parsed = parse_published(self._encoded(submission, round.servers.log), submission.idempotency_key)
         check_messages(parsed)
         is_last = submission is round.submissions[-1]
         ticket = self._proposer.submit(parsed, received=trio.current_time(), more=not is_last)
@@ -256,7 +266,7 @@ async def _conclude(round: _WriteRound, submission: _Submission) -> Stored:
         ends_at = round.began + round.timeout
         if not submission.is_refused and trio.current_time() >= ends_at:
             raise OutcomeUnknown(f"no acknowledgement within {round.timeout:g} s: {servers.nodes.explain()}")
-        publish = Publish(submission.batch, servers.log)
+        publish = Publish(submission.batch, servers.log, submission.idempotency_key)
         try:
             ack = await calls.store(servers, publish, timeout=left_s(ends_at))
         except LanyingError as error:

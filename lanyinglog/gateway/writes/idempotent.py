@@ -1,8 +1,11 @@
 """Publishes a streamed request with an ``Idempotency-Key``, so that the whole request can be retried.
 
 Batch boundaries depend only on the stream's content, so a retry produces the same batches and each is stored once.
-Batches are published one at a time, because nothing else keeps them in order. If the stream is truncated, its last
-partial batch is not published: in the retry, that batch would have different content.
+Batches are published one at a time, because nothing else keeps them in order. Each has a key of its own, so the log
+refuses one whose lines have changed.
+
+A stream that is cut off may end like a whole one, so its last batch may be stored with only its first lines. The
+refusal says how many those are. If exactly these lines are a duplicate, the others follow under a longer key.
 
 A batch with topics of several logs is published as one part for each. Routes do not change for topics that have
 messages, so a retry produces the same parts too.
@@ -16,7 +19,7 @@ from typing import Self
 
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_one
 from lanyinglog.client.server_client import ServerClient
-from lanyinglog.errors import BadRequest, LanyingError, Outcome
+from lanyinglog.errors import BadRequest, KeyReused, LanyingError, Outcome
 from lanyinglog.format.results import Stored
 from lanyinglog.gateway.writes.trace_context import Item, traced
 
@@ -86,16 +89,42 @@ class IdempotentPublisher:
         for item in items:
             parts.setdefault(routes.log_of(item[0]), []).append(item)
         for part in parts.values():
-            name = f"{self.name}\0{self._number}"
-            sent = traced(part, self.trace)
             try:
-                stored = await self.client.store_for(self.owner, name, sent, identified_by=part, timeout=self.timeout)
-            except LanyingError as error:
-                if type(error) is BadRequest and self.client.routes is not routes:  # it spans logs after all
-                    await self._publish_parts(part)
-                    continue
-                if error.outcome is Outcome.UNKNOWN and not self.unknown:
-                    self.unknown = len(part)
-                raise
-            self.acknowledged += stored.count
-            self.on_ack(stored)
+                await self._publish_part(part)
+            except BadRequest as error:
+                if type(error) is not BadRequest or self.client.routes is routes:
+                    raise
+                await self._publish_parts(part)  # it spans logs after all
+
+    async def _publish_part(self, part: list[Item]) -> None:
+        """Stores those messages of ``part`` that no earlier upload has stored."""
+        name = f"{self.name}\0{self._number}"
+        done = 0
+        while done < len(part):
+            rest = part[done:]
+            try:
+                done += await self._store(name, rest)
+            except KeyReused as earlier:
+                if not 0 < earlier.count < len(rest):
+                    raise
+                done += await self._store(name, rest[: earlier.count])
+            name = f"{self.name}\0{self._number}\0{done}"
+
+    async def _store(self, name: str, items: list[Item]) -> int:
+        """Stores ``items`` as one batch under the key ``name``, and returns their number."""
+        sent = traced(items, self.trace)
+        try:
+            stored = await self.client.store_for(self.owner, name, sent, identified_by=items, timeout=self.timeout)
+        except KeyReused as error:
+            error.message = (
+                f"an earlier upload with this Idempotency-Key had other or more lines, from seq {error.first_seq} on"
+            )
+            error.advice = "repeat the upload with its stored lines unchanged, or give other lines a new key"
+            raise
+        except LanyingError as error:
+            if error.outcome is Outcome.UNKNOWN and not self.unknown:
+                self.unknown = len(items)
+            raise
+        self.acknowledged += stored.count
+        self.on_ack(stored)
+        return len(items)

@@ -6,7 +6,6 @@ Requests and responses use the JSON of ``publish --json`` and ``subscribe --form
 from __future__ import annotations
 
 import re
-import secrets
 import time
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
@@ -67,7 +66,7 @@ def _name(text: str) -> str:
 
 IDEMPOTENCY_KEY = Parameter(
     "Idempotency-Key",
-    "A unique id for the request. A retry with the same key and body does not store the messages again.",
+    "A unique id for the request. A retry with the same key and body stores nothing, and another body is refused.",
     _name,
     {"type": "string", "minLength": 1, "maxLength": NAME_MAX},
     "header",
@@ -93,7 +92,7 @@ def _at(text: str) -> datetime:
 DELAY = number("delay", "Publish after this many seconds.", most=DELAY_S_MAX, default=None)
 AT = Parameter(
     "at",
-    "Publish at this ISO 8601 time, which is UTC unless it has a zone.",
+    "Publish at this ISO 8601 time, which must have a zone.",
     _at,
     {"type": "string", "format": "date-time"},
 )
@@ -264,11 +263,9 @@ async def _schedule(request: Request, write: Write, began: float) -> dict[str, A
         raise BadRequest("puts and deletes can't be delayed")
     if write.conditions:
         raise BadRequest("a delayed batch can't have conditions")
+    name = identity = None
     if isinstance(write.producer, Once):
         name, identity = write.producer
-    else:
-        # Without a name, the ids of different users would be consecutive, and so easy to guess.
-        name, identity = Once(secrets.token_hex())
     when = When.of(request.values[DELAY.name], request.values[AT.name])
     client = await request.context.client.get()
     later = await client.schedule_for(

@@ -98,9 +98,11 @@ class RoundSums:
         command that takes the number of ``batch``, before that joins the pending writes.
         """
         machine, earlier = self._applier.machine, self._certain[batch.producer, batch.sender]
+        key = batch.idempotency_key
         if (
             self._pending.count((batch.producer,)) == earlier
-            and machine.producers.surely_accepts(batch.producer, batch.sender, batch.number - earlier)
+            and not self._pending.count((key,))
+            and machine.producers.surely_accepts(batch.producer, batch.sender, batch.number - earlier, key)
             and not (machine.logs.is_active and machine.logs.refusal([run.topic for run in batch.runs]))
         ):
             self._certain[batch.producer, batch.sender] += 1

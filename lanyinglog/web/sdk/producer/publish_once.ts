@@ -18,7 +18,7 @@ function withSortedHeaders(draft: Draft): Draft {
   return { ...draft, headers, untyped: undefined }
 }
 
-/** Stores `drafts`, unless the log has a batch of the same `name` and `identity`. */
+/** Stores `drafts` once. The log refuses them with `key_reused` if it has a batch of this `name` and another `identity`. */
 export async function publishOnce(
   logs: Logs,
   name: string,
@@ -31,14 +31,15 @@ export async function publishOnce(
   if (!drafts.length) throw badRequest("publishOnce needs a message, a put or a delete")
   const { topic } = drafts[0]
   const { seen } = logs._serversOf(logs.routes._logOfBatch(drafts))
-  const content = encodeBatch(new Uint8Array(16), 1, encodeRuns(identity.map(withSortedHeaders)))
-  const producer = await idOf(await sha256(toBytes(name)), content)
+  const nameHash = await sha256(toBytes(name))
+  const idWith = (content: Draft[]) => idOf(nameHash, encodeBatch(new Uint8Array(16), 1, encodeRuns(content)))
+  const [producer, idempotency_key] = await Promise.all([idWith(identity.map(withSortedHeaders)), idWith([])])
   // A refusal then answers only the repetitions that have the same conditions.
   const attempt: Attempt = [await idOf(producer, pack(conditions)), 1]
   const write = async (encoded?: Uint8Array) => {
     const batch = encodeBatch(producer, 1, encodeRuns(drafts), encoded)
     if (batch.length > 1 << 20) throw badBatch("a batch exceeds 1 MiB") // no node would answer it
-    const [log, header] = await logs.askFor(topic, Kind.publish, {}, timeout, [batch])
+    const [log, header] = await logs.askFor(topic, Kind.publish, { idempotency_key }, timeout, [batch])
     const acks = acksOf({ header } as Frame, log)
     const { seen } = logs._serversOf(log)
     seen.note(seen.lineage, lastOf(acks)!.seq)
