@@ -35,7 +35,7 @@ import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
@@ -133,7 +133,7 @@ async def buy(client: lanyinglog.Client, database: Engine, shop: str) -> None:
     serve = partial(anyio.to_thread.run_sync, sell, database, shop, limiter=anyio.CapacityLimiter(4))
     with database.begin() as sql:
         sql.execute(text("INSERT INTO shop_stock VALUES (:shop, :boxes)"), {"shop": shop, "boxes": ORDERS})
-    await client.publish_later(f"{shop}.promotion", b"half price", at=datetime.now() + timedelta(seconds=2))
+    await client.publish_later(f"{shop}.promotion", b"half price", at=datetime.now(UTC) + timedelta(seconds=2))
     async with client.subscribe(f"{shop}.promotion") as promotions, anyio.create_task_group() as customers:
         for place in range(CUSTOMERS):
             if place == ORDERS // 2:

@@ -20,6 +20,7 @@ from simulator.defects import (  # noqa: F401  # they register themselves
     eras,
     group_changes,
     holds,
+    keys,
     log,
     logs,
     loop,

@@ -165,6 +165,8 @@ class Plan:
     """Whether the group has one worker, whose order is checked (`make_order_plan`)."""
     hold: bool = False
     """Whether workers stay away, and dead letters wait, under a tight limit of retention (`make_hold_plan`)."""
+    keys: bool = False
+    """Whether applications repeat idempotency keys."""
     conditions: bool = False
     """Whether writers race with conditions (`add_conditions`)."""
     slow_conditions: bool = False
@@ -209,6 +211,7 @@ class Plan:
         where += ", with increments" if self.stock else ""
         where += ", with jobs of mixed length" if self.jobs else ""
         where += ", with workers that stay away" if self.hold else ""
+        where += ", with repeated keys" if self.keys else ""
         where += ", with conditions" if self.conditions else ""
         where += f", zones {self.zones}" if self.zones else ""
         return (
@@ -370,6 +373,15 @@ def make_hold_plan(seed: int, rng: random.Random) -> Plan:
     return plan
 
 
+def make_keys_plan(seed: int, rng: random.Random) -> Plan:
+    """A plan with the usual faults, in which applications repeat idempotency keys. Half are upgrades."""
+    plan = _plan_on_trio(seed, rng, election_timeouts_s=(1.0,))
+    plan = replace(plan, keys=True, producers=1, subscribers=0, batches=5, faults_s=10)
+    plan.upgrades = rng.random() < 0.5
+    plan.rates.pop("clock_jump", None)  # keys would expire
+    return plan
+
+
 def make_operator_plan(seed: int, rng: random.Random) -> Plan:
     """A plan for `OperatorRun`, which has its own faults and clients. Short appends let crashes split a catch-up."""
     plan = Plan(seed, operator=True, spare_nodes=2, producers=1, subscribers=0, steps_per_message=rng.random() < 0.5)
@@ -424,6 +436,7 @@ EXTRA_RUNS = {
     "slots": ExtraRun("with jobs of mixed length", make_jobs_plan, 29, 13),
     "order": ExtraRun("with a sole worker", make_order_plan, 31, 21),
     "hold": ExtraRun("with workers that stay away", make_hold_plan, 17, 12),
+    "keys": ExtraRun("with repeated idempotency keys", make_keys_plan, 13, 5),
     "distant": ExtraRun("between distant nodes", make_distant_plan, 9, 7),
     "operator": ExtraRun("with an operator's mistake", make_operator_plan, 10, 4),
 }

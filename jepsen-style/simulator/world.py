@@ -139,7 +139,7 @@ class World:
             self._mqtt.start()
         if self._logs is not None:
             self._logs.start()
-        if self.env.plan.hold and self.env.plan.upgrades:
+        if self.env.plan.on_trio and self.env.plan.upgrades:
             RollingUpgrade(self.cluster).begin()
         if self._visitors is not None:
             self._visitors.start()
@@ -263,6 +263,7 @@ _KINDS = {
     "stock": "with increments",
     "jobs": "with jobs of mixed length",
     "hold": "with workers that stay away",
+    "keys": "with repeated keys",
     "conditions": "with conditions",
     "operator": "with an operator's mistake",
     "zones": "in zones",

@@ -40,7 +40,7 @@ def reused(first: Stored) -> KeyReused:
     return KeyReused(f"this idempotency key is already stored with other content, as {what}", hint=hint)
 
 
-class KeyIndex:
+class ProducersByKey:
     """Maps `scoped` keys to the keys of producers' rows. Each pair is one `bytes` object in a sorted list, for the
     reasons that `packed_rows` gives.
     """

@@ -40,7 +40,7 @@ class Callers:
         """Sends a request on each connection, with its topic in ``line``. All are ready before the port reads any."""
         headers = []
         if is_keyed:
-            headers.append("Idempotency-Key: k")
+            headers.append(f"Idempotency-Key: {line}")
         for stream, topic, token in zip(self.streams, TOPICS, self._tokens, strict=True):
             if line.startswith(("GET", "DELETE")):
                 body = b""

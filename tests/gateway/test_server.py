@@ -739,10 +739,10 @@ async def test_a_request_with_an_idempotency_key_is_stored_once_at_any_node() ->
         again = (await asked(address, request("POST /v1/topics/a", b"x", named)))[1]
         assert (first["duplicate"], again["duplicate"]) == (False, True)
         assert {**again, "seconds": 0} == {**first, "seconds": 0, "duplicate": True}
-        assert (await asked(address, request("POST /v1/topics/a", b"another", named)))[1]["first_seq"] == 2
+        assert (await asked(address, request("POST /v1/topics/a", b"another", named)))[0] == 422
         assert (await asked(address, request("POST /v1/topics/a", b"x", "Idempotency-Key: order-2")))[1][
             "last_seq"
-        ] == 3
+        ] == 2
 
 
 async def test_a_line_that_comes_byte_by_byte_costs_no_more_than_another() -> None:

@@ -16,6 +16,7 @@ def test_each_kind_of_command_has_one_number_and_one_part() -> None:
     kinds = [value for name, value in vars(commands).items() if name.startswith("KIND_")]
     taken = [kind for _, _, taken in PARTS for kind in taken]
     batches = [commands.KIND_BATCH, commands.KIND_TRANSACTION, commands.KIND_REFUSAL, *commands.MQTT_KINDS]
+    batches.append(commands.KIND_KEYED_BATCH)
     assert sorted([*batches, *taken]) == sorted(kinds), "batches are the machine's own"
     assert len(set(kinds)) == len(kinds)
     assert sorted(commands.SINCE) == sorted(kinds)

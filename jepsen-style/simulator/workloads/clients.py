@@ -9,7 +9,7 @@ from simulator.checkers.stock import StockChecker
 from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
 from simulator.plan import CONDITIONAL_WRITERS
-from simulator.workloads import absent_workers, group_changes, http_clients, mixed_jobs, sole_worker
+from simulator.workloads import absent_workers, group_changes, http_clients, mixed_jobs, repeated_keys, sole_worker
 from simulator.workloads.application import Application
 from simulator.workloads.conditional_client import ConditionalClient
 from simulator.workloads.conditional_writers import ConditionalWriter, Races
@@ -59,6 +59,8 @@ class Applications:
             self.all.append(TableWatcher(cluster, nemesis, "watcher"))
         if cluster.env.plan.conditions and cluster.env.plan.on_trio:
             self.all.append(ConditionalClient(cluster, nemesis, "booker"))
+        if cluster.env.plan.keys:
+            self.all += repeated_keys.make_applications(cluster, nemesis)
         if cluster.env.plan.expiry:
             self.all.append(CartWriter(cluster, nemesis, "shopper"))
         if cluster.env.plan.stock:
