@@ -27,6 +27,7 @@ from simulator.defects import (  # noqa: F401  # they register themselves
     membership,
     mqtt,
     raft,
+    reads,
     repair,
     retention,
     tables,

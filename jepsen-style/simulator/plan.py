@@ -167,6 +167,8 @@ class Plan:
     """Whether workers stay away, and dead letters wait, under a tight limit of retention (`make_hold_plan`)."""
     keys: bool = False
     """Whether applications repeat idempotency keys."""
+    reads: bool = False
+    """Whether nodes ask leaders for linearizable reads."""
     conditions: bool = False
     """Whether writers race with conditions (`add_conditions`)."""
     slow_conditions: bool = False
@@ -212,6 +214,7 @@ class Plan:
         where += ", with jobs of mixed length" if self.jobs else ""
         where += ", with workers that stay away" if self.hold else ""
         where += ", with repeated keys" if self.keys else ""
+        where += ", with linearizable reads" if self.reads else ""
         where += ", with conditions" if self.conditions else ""
         where += f", zones {self.zones}" if self.zones else ""
         return (
@@ -382,6 +385,21 @@ def make_keys_plan(seed: int, rng: random.Random) -> Plan:
     return plan
 
 
+def make_reads_plan(seed: int, rng: random.Random) -> Plan:
+    """A plan in which leaders are often deposed without knowing it, while members change or disks are emptied."""
+    while (plan := make_plan(_PLAIN_SEED, rng)).nodes == 1 or plan.on_trio or plan.lmdb:
+        pass
+    # Only one disk may be lost at a time, and a change of members would make other majorities.
+    changes = rng.choice((("wipe",), ("member_add", "member_remove")))
+    faults = ("pause", "partition_leader", "minority_leader", "partition_halves", "transfer", *changes)
+    timeout_s = plan.timing.election_timeout_s
+    rates = {name: rng.choice((0.1, 0.3)) / timeout_s for name in faults}
+    plan = replace(plan, seed=seed, reads=True, rates=rates, election_scenarios=False, faults_s=16 * timeout_s)
+    plan.spare_nodes = 2 * plan.changes_members
+    plan.producers, plan.subscribers, plan.batches, plan.pause_between_batches_s = 3, 0, 40, timeout_s / 3
+    return plan
+
+
 def make_operator_plan(seed: int, rng: random.Random) -> Plan:
     """A plan for `OperatorRun`, which has its own faults and clients. Short appends let crashes split a catch-up."""
     plan = Plan(seed, operator=True, spare_nodes=2, producers=1, subscribers=0, steps_per_message=rng.random() < 0.5)
@@ -437,6 +455,7 @@ EXTRA_RUNS = {
     "order": ExtraRun("with a sole worker", make_order_plan, 31, 21),
     "hold": ExtraRun("with workers that stay away", make_hold_plan, 17, 12),
     "keys": ExtraRun("with repeated idempotency keys", make_keys_plan, 13, 5),
+    "reads": ExtraRun("with linearizable reads", make_reads_plan, 11, 3),
     "distant": ExtraRun("between distant nodes", make_distant_plan, 9, 7),
     "operator": ExtraRun("with an operator's mistake", make_operator_plan, 10, 4),
 }

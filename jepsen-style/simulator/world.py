@@ -65,6 +65,7 @@ from simulator.workloads import (
 )
 from simulator.workloads.clients import Clients
 from simulator.workloads.edge_visitors import EdgeVisitors
+from simulator.workloads.leader_reads import LeaderReads
 from simulator.workloads.log_operator import LogOperator
 from simulator.workloads.mqtt_devices import MqttWorkload
 from simulator.workloads.node_audits import NodeAudits
@@ -135,6 +136,8 @@ class World:
         self._tokens.begin()
         IndexFaults(self.cluster).begin()
         self._audits.begin()
+        if self.env.plan.reads:
+            LeaderReads(self.cluster).begin()
         if self._mqtt is not None:
             self._mqtt.start()
         if self._logs is not None:
@@ -264,6 +267,7 @@ _KINDS = {
     "jobs": "with jobs of mixed length",
     "hold": "with workers that stay away",
     "keys": "with repeated keys",
+    "reads": "with linearizable reads",
     "conditions": "with conditions",
     "operator": "with an operator's mistake",
     "zones": "in zones",

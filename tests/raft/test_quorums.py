@@ -6,7 +6,7 @@ from raft.cluster import ELECTION_S, HEARTBEAT_S, Cluster
 from lanyinglog.raft.engine_guard import Diverged
 from lanyinglog.raft.lease import OPEN_SHARE, SURE_SHARE, LeaderLease
 from lanyinglog.raft.messages import Append, PreVote, Vote
-from lanyinglog.raft.read_index import ReadIndex
+from lanyinglog.raft.read_index import ReadIndex, Witness
 
 partitions = pytest.mark.parametrize(
     ("size", "reached", "is_majority"),
@@ -39,6 +39,28 @@ def test_only_a_majority_confirms_a_read(size, reached, is_majority):
     read = ReadIndex(cluster["n1"].replica)
     cluster.settle()
     assert read.is_known == is_majority
+
+
+@pytest.mark.parametrize(("size", "is_enough"), [(2, True), (3, True), (4, False), (5, False)])
+def test_a_follower_that_asks_counts_once_towards_the_majority(size, is_enough):
+    cluster = led_by_n1(size)
+    cluster.isolate("n1")
+    assert ReadIndex(cluster["n1"].replica, Witness.of(cluster["n2"].replica)).is_known == is_enough
+
+
+@pytest.mark.parametrize(("node", "terms_later"), [("n2", 1), ("n2", -1), ("n1", 0), ("stranger", 0)])
+def test_an_asker_of_another_term_or_without_a_vote_of_its_own_does_not_count(node, terms_later):
+    cluster = led_by_n1()
+    cluster.isolate("n1")
+    read = ReadIndex(cluster["n1"].replica, Witness(node, cluster["n1"].term + terms_later))
+    cluster.settle()
+    assert not read.is_known
+
+
+def test_a_node_that_may_have_forgotten_a_term_names_none():
+    replica = led_by_n1()["n2"].replica
+    replica._begin_joining({"n1"}, fresh=False, has_existed=True)
+    assert Witness.of(replica) is None
 
 
 @partitions

@@ -188,6 +188,12 @@ def test_a_run_with_edges_or_logs_passes_and_is_deterministic(run: str, event: s
     assert first.faults[event] and first.digest == second.digest
 
 
+def test_a_run_with_linearizable_reads_passes_and_is_deterministic() -> None:
+    first, second = (simulate(7, digest=True, only="reads", conditions=False) for _ in range(2))
+    assert first.violation is None and first.digest == second.digest
+    assert first.faults.keys() >= {"linearizable read", "pause"}
+
+
 def test_an_upgrade_with_repeated_keys_passes_and_is_deterministic() -> None:
     first, second = (simulate(4, digest=True, only="keys", conditions=False) for _ in range(2))
     assert first.violation is None and first.digest == second.digest

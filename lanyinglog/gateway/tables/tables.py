@@ -87,20 +87,18 @@ KEY_SCHEMA = {**_PREFIX_SCHEMA, "minLength": 1}
 TABLE = Parameter("table", "The table's name.", tables.check_table, TABLE_SCHEMA, "path")
 _KEY = Parameter("key", "The row's key.", row_key, KEY_SCHEMA, "path")
 PREFIX = Parameter("prefix", "Only rows whose keys begin with this.", key_prefix, _PREFIX_SCHEMA, default="")
-FRESHNESS = (
-    integer(
-        "min_seq",
-        "Include every write up to this seq, such as the last_seq of your own put at another node.",
-        least=0,
-        default=0,
-    ),
-    Parameter(
-        "linearizable",
-        "Include every write that was acknowledged before this request. It costs a round trip to the leader.",
-        _true_or_false,
-        {"type": "boolean"},
-        default=False,
-    ),
+ROWS_MIN_SEQ = integer(
+    "min_seq",
+    "Include every write up to this seq, such as the last_seq of your own put at another node.",
+    least=0,
+    default=0,
+)
+LINEARIZABLE = Parameter(
+    "linearizable",
+    "Include every write that was acknowledged before this request. With false, the read needs no leader.",
+    _true_or_false,
+    {"type": "boolean"},
+    default=True,
 )
 _FORMAT = Parameter("format", "With json, the whole row, not only its value.", _format, {"enum": ["raw", "json"]})
 _SCAN = (
@@ -108,7 +106,8 @@ _SCAN = (
     PREFIX,
     Parameter("after", "Continue after this key: the after value of the previous page.", str, _PREFIX_SCHEMA),
     number("count", "Maximum number of rows to return.", least=1, most=PAGE_ROWS_MAX, default=100, whole=True),
-    *FRESHNESS,
+    ROWS_MIN_SEQ,
+    LINEARIZABLE,
 )
 _TAGS = {"type": "string", "pattern": r'^(\*|(W/)?"[!#-~]*"(, *(W/)?"[!#-~]*")*)$'}
 _IF_MATCH = Parameter(
@@ -132,7 +131,7 @@ _INCREMENT = (TABLE, _KEY, _BY, _MIN, TIMEOUT, IDEMPOTENCY_KEY)
 _PUT_SEQ = integer(
     "put_seq", "Get the sum that the increment with this seq made, if it was alone in its batch.", least=0
 )
-_GET = (TABLE, _KEY, _FORMAT, _PUT_SEQ, *FRESHNESS)
+_GET = (TABLE, _KEY, _FORMAT, _PUT_SEQ, ROWS_MIN_SEQ, LINEARIZABLE)
 _ALL = switch("all", "true", "Must be true, so that a URL that has lost its key drops no table.")
 
 
@@ -142,12 +141,14 @@ async def min_seq(request: Request) -> int:
     A linearizable read asks the leader. Check the user's rights before calling this, or anybody could put load on the
     leader.
     """
-    values = request.values
-    asked = int(values["min_seq"])
-    newest = 0
-    if values["linearizable"]:
-        newest = await newest_seq(request)
-    return max(asked, newest)
+    asked = int(request.values[ROWS_MIN_SEQ.name])
+    if not request.values[LINEARIZABLE.name]:
+        return asked
+    try:
+        return max(asked, await newest_seq(request))
+    except NoLeader as error:
+        error.advice = "try another node, or add linearizable=false for rows that may be out of date"
+        raise
 
 
 async def _put(request: Request) -> Response:
@@ -301,7 +302,11 @@ async def _get(request: Request) -> Response:
     table, key = request.values[TABLE.name], request.values[_KEY.name]
     request.rights.check_table_read(table, [key.encode()])
     put_seq = request.values[_PUT_SEQ.name]
-    page, lineage = await _read(request, RowsGet(table, (key,), await min_seq(request), put_seq=put_seq))
+    if put_seq is None:
+        seq = await min_seq(request)
+    else:  # what one message has put never changes, so it needs no leader
+        seq = request.values[ROWS_MIN_SEQ.name]
+    page, lineage = await _read(request, RowsGet(table, (key,), seq, put_seq=put_seq))
     if not page.rows and put_seq is not None:
         raise NoRow(HTTPStatus.NOT_FOUND, f"the log has no single put of the row {key!r} at seq {put_seq}")
     if not page.rows:
