@@ -1,7 +1,5 @@
 """A node asks the leader once for all reads that have arrived, and no read uses an earlier question."""
 
-from types import SimpleNamespace
-
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -26,7 +24,7 @@ class Follower:
         self.questions, self.opened = [], []
         self.elected = trio.Event()
         monkeypatch.setattr(NodeLink, "open", self._open)
-        self.newest = LeaderSeq(SimpleNamespace(reader=self, proposer=self), None, None, "n2").newest
+        self.newest = LeaderSeq(self, self, None, None, "n2").newest
 
     async def _open(self, address, credentials, log):
         self.opened.append(str(address))
