@@ -175,7 +175,7 @@ class _Limiter:
             if objection := rules.is_outdated(index, wake.id, wake.notification):
                 return objection
         objection = rules.lacks_devices(profile, wake.notification.providers) or rules.objection_to(
-            profile.preferences, category, expires_at=wake.expires_at, now=self._now
+            profile.preferences, category, is_broadcast=wake.broadcast, expires_at=wake.expires_at, now=self._now
         )
         if objection is not None or category is None or (cap := rules.cap_of(wake.notification, category)) is None:
             return objection

@@ -267,10 +267,10 @@ function slipsOf({ title, body, url, args = {}, actions = [] }) {
 }
 
 function rulesOf(name) {
-  if (!categories.has(name)) return name && name !== NO_CATEGORY ? t`it was never set, so it needs no consent, and has no quiet hours and no cap` : t`consent is not checked, and there are no quiet hours and no cap`
+  if (!categories.has(name)) return name && name !== NO_CATEGORY ? t`it was never set, so it needs no consent, and only users' own quiet hours hold it` : t`consent is not checked, there is no cap, and only users' own quiet hours hold it`
   const { cap, quiet, zone, opt_in, ignore_quiet } = categories.get(name)
   const rules = [cap && t`at most ${cap}`, quiet && t`quiet from ${quiet[0]} to ${quiet[1]} in the user's zone, or else ${zone}`, ignore_quiet && t`also in users' own quiet hours`, opt_in && t`only with consent`]
-  return rules.filter(Boolean).join("; ") || t`no quiet hours and no cap`
+  return rules.filter(Boolean).join("; ") || t`no cap, and only users' own quiet hours`
 }
 
 /** Any warnings, and a card for each language in which users get `notification`. */

@@ -375,6 +375,29 @@ def test_a_broadcast_makes_bulk_jobs_of_a_hundred_devices_and_stops_when_it_is_c
     assert len(push.receipts(id)) == 251
 
 
+@pytest.mark.parametrize("chosen_before", ["the limiter", "the sender"])
+def test_a_users_quiet_hours_hold_a_broadcast_without_a_category(push, chosen_before):
+    if chosen_before == "the sender":
+        broadcast(push, ["anna"])
+        push.plan()
+    push.prefer("anna", quiet="11:00-13:00")
+    push.plan()
+    if chosen_before == "the limiter":
+        broadcast(push, ["anna"])
+    push.run(2 * HOUR)
+    assert [at for at, *_ in push.sent] == [NOON + HOUR]
+
+
+def test_a_single_notification_without_a_category_and_an_emergency_pass_quiet_hours(push):
+    push.set_category("emergency", ignore_quiet=True)
+    push.prefer("anna", quiet="11:00-13:00")
+    push.notify("anna", "code")
+    push.run()
+    broadcast(push, ["anna"], "fire", category="emergency")
+    push.run()
+    assert push.titles == ["code", "fire"]
+
+
 def test_a_broadcast_that_was_read_during_quiet_hours_wakes_nobody_afterwards(push):
     push.set_category("offers", quiet="11:00-13:00")
     push.register("bob", "tablet")

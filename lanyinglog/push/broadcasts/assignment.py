@@ -18,7 +18,7 @@ from lanyinglog.push.broadcasts.visits import in_zone
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.profiles import Preferences
 from lanyinglog.push.notifications.quiet_hours import QuietHours, local_time, quiet_until
-from lanyinglog.push.notifications.rules import zone_of
+from lanyinglog.push.notifications.rules import quiet_hours, zone_of
 
 _HOUR_S = 3_600
 _NO_SCORE = -1e300
@@ -107,8 +107,8 @@ class Assigner:
 
     def _allowed_starts(self, zone: str, quiet: QuietHours | None) -> dict[int, int]:
         """For each hour of the clock in ``zone``, its first moment in the next day that is not quiet, if any."""
-        broadcast, category = self._broadcast, self._category
-        spans = () if category is None else category.quiet_for(quiet)
+        broadcast = self._broadcast
+        spans = quiet_hours(quiet, self._category, is_broadcast=True)
         at = int(self._now + (broadcast.trial if broadcast.has_trial else 0))
         latest = created_at(self._id) + broadcast.ttl_s - _HOUR_S  # a large wave takes time to send
         starts: dict[int, int] = {}

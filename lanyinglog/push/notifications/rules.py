@@ -1,6 +1,7 @@
 """The rules that decide whether a user's devices may be woken now: consent, preferences, TTL, and quiet hours.
 
-The cap comes last, and only the limiter applies it. A notification without a category has only its TTL.
+The cap comes last, and only the limiter applies it. A single notification without a category has only its
+TTL, so that it can carry a login code.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from lanyinglog.push.names import cancel_key, replaced_key
 from lanyinglog.push.notifications.categories import Cap, Category
 from lanyinglog.push.notifications.inbox import InboxIndex
 from lanyinglog.push.notifications.profiles import Device, Preferences, Profile
-from lanyinglog.push.notifications.quiet_hours import local_time, quiet_until
+from lanyinglog.push.notifications.quiet_hours import QuietHours, local_time, quiet_until
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.rows import clip, parse_row
 
@@ -50,8 +51,17 @@ def zone_of(preferences: Preferences, category: Category | None) -> str:
     return preferences.zone or (category.zone if category else "UTC")
 
 
+def quiet_hours(own: QuietHours | None, category: Category | None, *, is_broadcast: bool) -> tuple[QuietHours, ...]:
+    """The quiet hours that hold a notification of ``category``, for a user whose own quiet hours are ``own``."""
+    if category is None:
+        return (own,) if own and is_broadcast else ()
+    if category.ignore_quiet:
+        return ()
+    return tuple(filter(None, (category.quiet, own)))
+
+
 def objection_to(
-    preferences: Preferences, category: Category | None, *, expires_at: float, now: float
+    preferences: Preferences, category: Category | None, *, is_broadcast: bool, expires_at: float, now: float
 ) -> Objection | None:
     """The first rule that forbids waking a device ``now``, if any."""
     if objection := lacks_consent(preferences, category):
@@ -60,7 +70,7 @@ def objection_to(
         return skipped(f"the user has turned {category.name} off")
     if now >= expires_at:
         return Objection(ReceiptStatus.EXPIRED, "its TTL has ended")
-    if category is None or not (spans := category.quiet_for(preferences.quiet)):
+    if not (spans := quiet_hours(preferences.quiet, category, is_broadcast=is_broadcast)):
         return None
     zone = zone_of(preferences, category)
     until = quiet_until(int(now), spans, zone)

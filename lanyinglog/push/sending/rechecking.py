@@ -59,7 +59,7 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
     objections = {
         user: cancelled
         or rules.has_left(rows[names.MEMBERS_TABLE], job.audience, user)
-        or rules.objection_to(profile.preferences, category, expires_at=expires_at, now=now)
+        or rules.objection_to(profile.preferences, category, is_broadcast=job.broadcast, expires_at=expires_at, now=now)
         or _is_outdated(job, user, category, rows, now)
         for user, profile in profiles.items()
     }
