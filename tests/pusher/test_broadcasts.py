@@ -181,7 +181,7 @@ async def test_a_lookup_explains_what_consent_has_kept_from_the_inbox():
 async def test_likely_slips_are_taken_with_a_warning(caplog):
     async with world(["anna"]) as one:
         port, admin, texts = one.port, bearer("root", "admin"), {"en": {"title": "Hi {{name}}"}}
-        await one.client.push.set_category("offers", quiet="22:00-08:00")
+        await one.client.push.set_category("offers", quiet="22:00-08:00", zone="UTC")
         midnight = (time.time() // 86_400 + 2) * 86_400
         late = {"audience": "all", "title": "A", "category": "offers", "ttl": 60, "at": midnight}
         assert "quiet hours" in (await port.ok("POST broadcasts", late, admin))["warnings"][0]

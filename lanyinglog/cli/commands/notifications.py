@@ -51,7 +51,7 @@ def notify(user: str, once: str | None, client: Client, form: str, **fields: Any
     mistakes = mistakes_in_content(client, fields)
     with suppress(Forbidden):  # the right to notify does not include that to read templates
         if content.template and (flaw := flaw_of_template(client.templates.get(content.template), content)):
-            mistakes.append(f"it will fail: {flaw}")
+            raise BadRequest(flaw)
     stored = client.publish_batch(batch)[0] if once is None else client.publish_once(once, batch)
     id = notification_id(stored.timestamp)
     for mistake in mistakes:
@@ -118,7 +118,9 @@ def _parse_vendor(_ctx: click.Context, param: click.Parameter, given: tuple[str,
 @click.argument("name", metavar="NAME")
 @click.option("--cap", metavar="N/PERIOD", help="Wake each user at most this often, such as 2/day.")
 @click.option("--quiet", metavar="FROM-TO", help="Wake nobody in these hours of their own day, such as 22:00-08:00.")
-@click.option("--zone", metavar="ZONE", help="The time zone of users who have none, such as Asia/Shanghai. [UTC]")
+@click.option(
+    "--zone", metavar="ZONE", help="The time zone of users who have none, such as Asia/Shanghai. --quiet needs it."
+)
 @click.option("--opt-in/--no-opt-in", default=None, help="Send it only to users who have consented.")
 @click.option("--ignore-quiet/--no-ignore-quiet", default=None, help="Wake users in their own quiet hours too.")
 @click.option(
@@ -130,19 +132,16 @@ def _parse_vendor(_ctx: click.Context, param: click.Parameter, given: tuple[str,
 )
 @with_client()
 def set_category(name: str, vendor: list[tuple[str, str, str]], client: Client, form: str, **given: Any) -> None:
-    """Set rules of the category NAME, and keep its other rules. An empty value, as in --cap "", removes one."""
-    known = next((listed for listed in client.push.categories() if listed.name == name), Category(name))
-    rules = known.to_json() | {
-        rule: None if setting == "" else setting for rule, setting in given.items() if setting is not None
-    }
-    if given["quiet"] and given["zone"] is None and known.zone == "UTC":
-        rules["zone"] = None  # nobody may have chosen it, and the client warns of that
-    rules["vendor"] = {provider: dict(settings) for provider, settings in known.vendor.items()}
+    """Set rules of the category NAME, and keep its other rules. An empty value, as in --cap "", removes one.
+
+    A new --opt-in turns strict categories on, unless the cluster has chosen with category strict.
+    """
+    rules = {rule: setting for rule, setting in given.items() if setting is not None}
+    rules |= {rule: None for rule, setting in given.items() if setting == ""}
+    settings: dict[str, dict[str, str | None]] = {}
     for provider, key, value in vendor:
-        rules["vendor"].setdefault(provider, {})[key] = value
-        if not value:
-            del rules["vendor"][provider][key]
-    _print_categories([client.push.set_category(**rules)], form)
+        settings.setdefault(provider, {})[key] = value or None
+    _print_categories([client.push.set_category(name, vendor=settings, **rules)], form)
     named = sorted({provider for provider, _, value in vendor if value})
     for mistake in unknown_providers(client, "--vendor", named, takes_unused=False):
         output.warn(mistake, form=form)

@@ -80,11 +80,12 @@ async def _categories(request: Request) -> Response:
 
 
 async def _set_category(request: Request) -> Response:
-    """Replace all rules of a category. It needs a key with --admin."""
+    """Set the given rules of a category, and keep the others. Null removes a rule, and false ends opt_in or
+    ignore_quiet. It needs a key with --admin.
+    """
     rules = await read_object(request, ("cap", "quiet", "zone", "opt_in", "vendor", "ignore_quiet"))
     Rule.OPERATOR.check(request.rights)  # the right may have ended while the body was read
-    given = {name: rule for name, rule in rules.items() if rule is not None}
-    return as_json((await push_of(request).set_category(request.values[_CATEGORY.name], **given)).to_json())
+    return as_json((await push_of(request).set_category(request.values[_CATEGORY.name], **rules)).to_json())
 
 
 async def _remove_category(request: Request) -> Response:

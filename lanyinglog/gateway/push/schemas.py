@@ -68,6 +68,16 @@ _CATEGORY = object_of(
     ignore_quiet=FLAG,
     warnings=array_of(TEXT),
 )
+_GIVEN_VENDOR = _VENDOR | {"additionalProperties": or_null({"type": "object", "additionalProperties": or_null(TEXT)})}
+_CATEGORY_RULES = object_of(
+    {},
+    cap=or_null(_CAP),
+    quiet=or_null(_GIVEN_QUIET),
+    zone=or_null(_ZONE),
+    opt_in=FLAG,  # without null, or a client that sends null for each unset field would end the opt-in
+    vendor=or_null(_GIVEN_VENDOR),
+    ignore_quiet=FLAG,
+) | {"additionalProperties": False}
 _SUBSCRIPTION = object_of({"endpoint": TEXT, "keys": object_of({"p256dh": TEXT, "auth": TEXT})})
 _ADDRESS = {"provider": TEXT, "token": {"anyOf": [TEXT, _SUBSCRIPTION]}}
 _IMPORTED = body_of({"user": USER_SCHEMA, **_ADDRESS}, zone=_ZONE, language=_LANGUAGE)
@@ -176,9 +186,7 @@ SCHEMAS: Mapping[str, Any] = {
         coded_waits_for=array_of(CODED),
         broadcast=FLAG,
     ),
-    "CategoryRules": body_of(
-        {}, cap=_CAP, quiet=_GIVEN_QUIET, zone=_ZONE, opt_in=FLAG, vendor=_VENDOR, ignore_quiet=FLAG
-    ),
+    "CategoryRules": _CATEGORY_RULES,
     "Category": _CATEGORY,
     "Categories": object_of({"categories": array_of(_CATEGORY)}),
     "NewWebhook": body_of(

@@ -12,7 +12,12 @@ from lanyinglog.format.notifications import check_category
 from lanyinglog.format.tables import Row
 from lanyinglog.push.names import STRICT_CATEGORIES_KEY, category_key
 from lanyinglog.push.notifications.quiet_hours import QuietHours, check_zone
-from lanyinglog.push.notifications.vendor_categories import VendorCategories, settings_for, vendor_categories
+from lanyinglog.push.notifications.vendor_categories import (
+    VendorCategories,
+    changed_settings,
+    settings_for,
+    vendor_categories,
+)
 from lanyinglog.push.rows import parse_row, text
 
 CAP_MAX = 100
@@ -90,9 +95,24 @@ class Category:
             ignore_quiet,
         )
 
-    def quiet_for(self, own: QuietHours | None) -> tuple[QuietHours, ...]:
-        """The quiet hours that apply to this category for a user whose own quiet hours are ``own``."""
-        return () if self.ignore_quiet else tuple(filter(None, (self.quiet, own)))
+    def changed(self, rules: Mapping[str, Any]) -> Self:
+        """Returns this category with the given ``rules``, and its others. Raises `BadRequest`."""
+        merged = self.to_json() | {"zone": None} | dict(rules)
+        if rules.get("vendor") is not None:
+            merged["vendor"] = changed_settings(self.vendor, rules["vendor"])
+        category = self.of(**merged)
+        if "zone" in rules:
+            has_zone = rules["zone"] is not None
+        else:
+            category = replace(category, zone=self.zone)  # unchecked, as in `from_json`
+            # A row has UTC also if nobody has chosen it. It counts only once quiet hours are stored with it.
+            has_zone = self.zone != "UTC" or self.quiet is not None
+        if category.quiet is not None and not has_zone:
+            raise BadRequest(
+                f"the quiet hours of {self.name} need a zone, for users who have none: give one with them, such as"
+                " Asia/Shanghai or UTC"
+            )
+        return category
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -110,10 +130,6 @@ class Category:
         """Reads a row. Its zone is not checked, because this machine may know fewer zones than the writer's."""
         rules = {name: value[name] for name in ("cap", "quiet", "opt_in", "vendor", "ignore_quiet") if name in value}
         return replace(cls.of(value["name"], **rules), zone=text(value.get("zone", "UTC")))
-
-
-def end_of_opt_in(name: str) -> str:
-    return f"without its opt-in, {name} reaches users who never consented, and their inboxes show its past broadcasts"
 
 
 def category_in(setup: Mapping[str, Row], name: str | None) -> Category | None:

@@ -57,6 +57,24 @@ def vendor_categories(value: object) -> VendorCategories:
     }
 
 
+def changed_settings(vendor: VendorCategories, changes: object) -> object:
+    """Returns ``vendor`` with ``changes``, in which None removes a setting or a provider. Check the result with
+    `vendor_categories`, which also refuses ``changes`` of a wrong shape.
+    """
+    if not isinstance(changes, Mapping):
+        return changes
+    merged: dict[object, object] = dict(vendor.items())
+    for provider, settings in changes.items():
+        if settings is None:
+            merged.pop(provider, None)
+        elif isinstance(settings, Mapping):
+            both = {**vendor.get(provider, {}), **settings}
+            merged[provider] = {name: value for name, value in both.items() if value is not None}
+        else:
+            return changes
+    return merged
+
+
 def _text(provider: str, name: object, value: object) -> str:
     if not (isinstance(name, str) and _SETTING.fullmatch(name)):
         raise BadRequest(f"a vendor setting has a name like channel_id, not {name!r:.99}")

@@ -1,0 +1,58 @@
+"""Changes some rules of a category, and turns strict categories on with a new opt-in."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.push.providers import kind_of
+from lanyinglog.client.warning_sink import warn
+from lanyinglog.errors import Conflict
+from lanyinglog.format.conditions import Condition
+from lanyinglog.format.notifications import check_category, compact_json
+from lanyinglog.format.tables import put
+from lanyinglog.push.names import SETUP_TABLE, STRICT_CATEGORIES_KEY, STRICTNESS_KEYS, category_key
+from lanyinglog.push.notifications.categories import Category
+from lanyinglog.push.notifications.vendor_categories import check_settings
+from lanyinglog.push.rows import parse_row
+
+ATTEMPTS_MAX = 32
+"""An attempt fails only if another writer has succeeded, so this many may change a category at once."""
+
+
+async def change_category(client: LogAccess, name: str, rules: Mapping[str, Any]) -> Category:
+    """Sets ``rules`` of the category ``name``, and starts again if another writer comes in between."""
+    check_category(name)
+    for _ in range(ATTEMPTS_MAX - 1):
+        try:
+            return await _attempt(client, name, rules)
+        except Conflict:
+            continue
+    return await _attempt(client, name, rules)
+
+
+async def _attempt(client: LogAccess, name: str, rules: Mapping[str, Any]) -> Category:
+    setup, key = client.table(SETUP_TABLE), category_key(name)
+    rows = await setup.get_many([key, *STRICTNESS_KEYS], linearizable=True)
+    before = parse_row(rows.get(key), Category.from_json) or Category(name)
+    category = before.changed(rules)
+    for provider, settings in category.vendor.items():
+        if settings != before.vendor.get(provider):
+            check_settings(provider, await kind_of(client, provider), settings)
+
+    changes = [put(SETUP_TABLE, key, compact_json(category.to_json()))]
+    conditions = [Condition.row(SETUP_TABLE, key, rows[key].seq if key in rows else 0)]
+    has_chosen = not rows.keys().isdisjoint(STRICTNESS_KEYS)
+    turns_strict = category.opt_in and not before.opt_in and not has_chosen
+    if turns_strict:
+        changes.append(put(SETUP_TABLE, STRICT_CATEGORIES_KEY, b"{}"))
+        conditions += [Condition.row(SETUP_TABLE, choice, 0) for choice in STRICTNESS_KEYS]
+    await setup._announce("category_set", name)
+    await client.publish_batch(changes, conditions=conditions)
+    if turns_strict:
+        warn(
+            f"{name} needs consent, so categories are strict from now on: one that is not set reaches nobody. Set each"
+            " category that you use"
+        )
+    return category
