@@ -10,7 +10,6 @@ import anyio.lowlevel
 from lanyinglog.client.push.audience_index import audiences_of
 from lanyinglog.client.push.log_access import LogAccess, first_rows
 from lanyinglog.client.push.members import read_page
-from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, UnknownAudience
 from lanyinglog.format import tables
 from lanyinglog.format.tables import PAGE_ROWS_MAX
@@ -65,10 +64,13 @@ class Audiences:
         """Adds ``users``, or sets their scores. With ``replace``, removes all other members. Returns their number.
 
         A new member's inbox has none of the audience's earlier broadcasts. Adding a member again does not change that.
+        An empty replacement raises `BadRequest`: to remove all members, use `delete`.
         """
         scores = await _scores_by_key(check_audience(audience), users)
         keys = list(scores)
         if replace:
+            if not keys:
+                raise BadRequest(f"an empty list would remove all members of {audience}: if that is meant, delete it")
             await self._client.table(MEMBERS_TABLE)._announce("audience_replace", audience)
         for at in range(0, len(keys), PAGE_ROWS_MAX):
             part = keys[at : at + PAGE_ROWS_MAX]
@@ -76,8 +78,8 @@ class Audiences:
             values = {key: member_value(scores[key], stored.get(key)) for key in part}
             if puts := [tables.put(MEMBERS_TABLE, key, value) for key, value in values.items() if value is not None]:
                 await self._client.publish_batch(puts)
-        if replace and (removed := await self._remove_all_but(audience, scores)) and not scores:
-            warn(f"the audience {audience} was replaced by an empty list, which has removed all {removed:,} members")
+        if replace:
+            await self._remove_all_but(audience, scores)
         return len(scores)
 
     async def remove(self, audience: str, users: Iterable[str]) -> int:

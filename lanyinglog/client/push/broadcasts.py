@@ -105,8 +105,8 @@ class Broadcasts:
         - ``best_time``: wakes each user in the hour in which they usually visit
         - ``top``: wakes only this share of the audience, such as 0.5, by score or else by recent visits
         - ``trial``: how long a fifth of the audience tries the variants, before the rest gets the best (an hour)
-        - ``at``: when it begins, within 366 days: a `datetime`, which is local unless it has a zone, or seconds since
-          the epoch. Its ``ttl`` counts from then.
+        - ``at``: when it begins, within 366 days: a `datetime` with a zone, or seconds since the epoch. Its ``ttl``
+          counts from then.
         - ``once``: a name, as for `Client.publish_once`. A repeated call returns the same id, and sends nothing.
         """
         shared: dict[str, Any] = {"body": body, "url": url, "data": data, "category": category, "collapse": collapse}
@@ -208,6 +208,8 @@ def _broadcast_of(
     at: datetime | float | None = None,
     **options: Any,
 ) -> Broadcast:
+    if isinstance(at, datetime) and at.utcoffset() is None:
+        raise BadRequest(f"the time {at} has no zone: give it a tzinfo, or use at.astimezone() for local time")
     at_s = at.timestamp() if isinstance(at, datetime) else at
     broadcast = Broadcast.of(audience, variants, ttl=seconds(ttl), trial=seconds(trial), at=at_s, **options)
     if at_s is not None and not 0 < (ahead_s := at_s - time.time()) <= AHEAD_S_MAX:

@@ -63,7 +63,7 @@ SCHEMAS: Mapping[str, Any] = {
         {},
         audience=AUDIENCE_SCHEMA,
         all={**FLAG, "description": "Send to all users. Give either this or audience."},
-        at={"anyOf": [SECONDS, TEXT], "description": "Seconds since the epoch, or ISO 8601, by default in UTC."},
+        at={"anyOf": [SECONDS, TEXT], "description": "Seconds since the epoch, or ISO 8601 with a zone."},
         title=_TITLE,
         variants={**array_of(_VARIANT | {"title": "VariantRequest"}), "minItems": 1, "maxItems": VARIANTS_MAX},
         **SHOWN,

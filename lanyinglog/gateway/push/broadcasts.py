@@ -128,7 +128,7 @@ async def _add(request: Request) -> Response:
 
 
 async def _replace(request: Request) -> Response:
-    """Make these users the only members of an audience."""
+    """Make these users the only members of an audience. An empty list is refused: DELETE removes all members."""
     return await _add(request)
 
 

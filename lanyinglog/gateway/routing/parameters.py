@@ -12,7 +12,6 @@ from datetime import datetime
 from typing import Any, Literal
 from urllib.parse import unquote, unquote_plus
 
-from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.lineage import SEQ_MAX
@@ -107,11 +106,11 @@ def integer(name: str, text: str, *, least: int = -SEQ_MAX - 1, default: int | N
 
 
 def read_time(text: str) -> datetime | None:
-    """Parses a time. Without a zone it is UTC, because the caller does not know the node's."""
+    """Parses a time to send at, or returns None if ``text`` is no time. Raises `BadRequest` if it has no zone."""
     found = parse_time(text, now_ns=time.time_ns(), is_local=False)
     with suppress(ValueError):  # only ISO 8601 can lack a zone
         if found is not None and datetime.fromisoformat(text.strip()).tzinfo is None:
-            warn(f"the time {text} has no zone, so it is taken as UTC: add Z, or an offset such as +08:00")
+            raise BadRequest(f"the time {text} has no zone: add Z for UTC, or an offset such as +08:00")
     return None if found is None else as_datetime(found)
 
 
