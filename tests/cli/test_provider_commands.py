@@ -4,6 +4,7 @@ import json
 import re
 import stat
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -72,6 +73,28 @@ def test_a_vapid_key_is_made_once_kept_private_and_changed_only_on_request(run, 
     assert "Confirm with --yes" in str(run("remove", "webpush", code=2))
     run("remove", "webpush", "--yes")
     assert read_providers(tmp_path) == {}
+
+
+def test_a_provider_keeps_each_option_until_a_call_clears_it(run, tmp_path):
+    (key := tmp_path / "AuthKey.p8").write_text(pem(P256))
+    assert "apns needs --key, --key-id" in str(run("add", "apns", "--app", APP, code=2))
+    optional = ("--sandbox", "--url", "https://apns.example", "--rate", "5", "--proxy", "http://proxy.example:3128")
+    run("add", "apns", "--key", key, *APNS, *optional)
+    first = read_providers(tmp_path)["apns"]
+    run("add", "apns", "--app", "com.example.other")
+    assert read_providers(tmp_path)["apns"] == replace(first, settings=first.settings | {"app": "com.example.other"})
+    run("add", "apns", "--no-sandbox", "--url", "", "--rate", "", "--proxy", "")
+    cleared = read_providers(tmp_path)["apns"]
+    assert (set(cleared.settings), cleared.rate, cleared.proxy) == ({"key", "key_id", "team", "app"}, None, None)
+
+
+def test_a_new_vapid_key_keeps_the_other_options(run, tmp_path):
+    [first] = run("add", "webpush", "--contact", "ops@example.com", "--service", "push.example.com")
+    [second] = run("add", "webpush", "--replace")
+    assert second["public_key"] != first["public_key"] and second["contact"] == first["contact"]
+    assert read_providers(tmp_path)["webpush"].settings["service"] == ["push.example.com"]
+    assert run("add", "webpush", "--service", "") == [second]
+    assert "service" not in read_providers(tmp_path)["webpush"].settings
 
 
 def test_the_settings_files_certificate_reaches_a_cluster_from_init_which_gets_no_second_key(tmp_path):

@@ -177,26 +177,29 @@ def _summary(name: str) -> str:
 
 @provider.group(cls=_AddGroup, subcommand_metavar="KIND [OPTIONS]")
 def add() -> None:
-    """Add a provider, or replace its settings. Keys are copied, and a running pusher uses them within a second."""
+    """Add a provider, or change the given options and keep its others. An empty value, as in --url "", removes one.
+
+    Keys are copied, and a running pusher uses them within a second.
+    """
 
 
 def _add_command(kind: str, found: type[Provider]) -> click.Command:
     def callback(
-        pusher: _Pusher, form: str, name: str, rate: int | None, proxy: str | None, replace: bool, **given: Any
+        pusher: _Pusher, form: str, name: str, rate: int | str | None, proxy: str | None, replace: bool, **given: Any
     ) -> None:
         try:
             check_name(name, kind)
-            if proxy is not None:
+            if proxy:
                 ForwardProxy.parse(proxy)
         except ValueError as error:
             raise ConfigError(str(error)) from None
         settings = {
             own_option.name: _setting(own_option, value)
             for own_option in found.options
-            if _is_given(own_option, value := given[f"own_{own_option.name}"])
+            if (value := given[f"own_{own_option.name}"]) not in (None, ())
         }
-        entry = ProviderEntry(settings, rate, kind=None if name == kind else kind, proxy=proxy)
-        _add(pusher, name, found, entry, form, may_replace=replace)
+        common = {field: value or None for field, value in (("rate", rate), ("proxy", proxy)) if value is not None}
+        _add(pusher, name, kind, _EntryChange(settings, common), form, may_replace=replace)
 
     def flag(word: str) -> str:
         """Returns the flag for ``word``: ``--provider-WORD`` if a plug-in has its own option of that name, which it
@@ -208,7 +211,7 @@ def _add_command(kind: str, found: type[Provider]) -> click.Command:
 
     options = [_click_option(own_option) for own_option in found.options]
     rate_help = f"The most devices that one pusher sends to in a second.  [{found.limits.rate_per_s}]"
-    options.append(click.option("--rate", type=Count(1, RATE_MAX), metavar="N", help=rate_help))
+    options.append(click.option("--rate", type=_CountOrEmpty(1, RATE_MAX), metavar="N", help=rate_help))
     proxy_help = "Connect through this forward proxy: http://[USER:PASSWORD@]HOST:PORT."
     options.append(click.option(flag("proxy"), "proxy", metavar="URL", help=proxy_help))
     name_help = f"The name that its devices give, if the cluster has several apps or environments.  [{kind}]"
@@ -219,51 +222,75 @@ def _add_command(kind: str, found: type[Provider]) -> click.Command:
     return click.command(kind, cls=Command, help=_summary(kind))(stacked(*options)(_with_pusher(callback)))
 
 
-def _is_given(option: ProviderOption, value: object) -> bool:
-    if option.kind == "switch":
-        return value is not None
-    return bool(value)
+class _CountOrEmpty(Count):
+    """A count, or the empty text that removes it."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value == "":
+            return value
+        return super().convert(value, param, ctx)
+
+
+@dataclass(frozen=True, slots=True)
+class _EntryChange:
+    """The options that ``add`` was given: the kind's own ``settings``, and the ``common`` fields of an entry. None
+    removes one.
+    """
+
+    settings: Mapping[str, Any]
+    common: Mapping[str, Any]
+
+    def applied_to(self, entry: ProviderEntry, found: type[Provider], *, renews_keys: bool) -> ProviderEntry:
+        """Returns ``entry`` with this change. What ``found`` generates is left out if it ``renews_keys``."""
+        known = {option.name for option in found.options}  # no option could remove any other setting
+        if renews_keys:
+            known -= found.generated_settings().keys()
+        settings = {key: value for key, value in entry.settings.items() if key in known} | dict(self.settings)
+        settings = {key: value for key, value in settings.items() if value is not None}
+        return replace(entry, settings=settings, **self.common)
 
 
 def _click_option(option: ProviderOption) -> Any:
-    if option.kind == "switch":
+    """Builds the command's option. None is required, because the provider may have it already."""
+    if option.kind in ("switch", "flag"):
         flags = f"{option.flag}/--no-{option.flag.removeprefix('--')}"
         return click.option(flags, f"own_{option.name}", default=None, help=option.help)
     is_file = option.kind in ("file", "pem_file")
     return click.option(
         option.flag,
         f"own_{option.name}",
-        type=click.Path(path_type=Path) if is_file else None,
+        type=click.Path() if is_file else None,
         metavar="FILE" if is_file else None,
-        is_flag=option.kind == "flag" or None,
         multiple=option.kind == "list",
-        required=option.required,
-        help=option.help,
+        help=option.help + "  [required at first]" * option.required,
     )
 
 
 def _setting(option: ProviderOption, value: Any) -> object:
+    """Converts the ``value`` of an option to its setting, or to None if it removes that."""
+    if option.kind == "switch":
+        return value
+    if not value:
+        return None
     if option.kind == "pem_file":
-        return read_pem(value, "PRIVATE KEY")
+        return read_pem(Path(value), "PRIVATE KEY")
     if option.kind == "file":
-        return read_text(value)
+        return read_text(Path(value))
     if option.kind == "list":
-        return list(value)
+        return [item for item in value if item] or None
     return value.strip() if option.kind == "text" else value
 
 
-def _add(
-    pusher: _Pusher, name: str, found: type[Provider], entry: ProviderEntry, form: str, *, may_replace: bool
-) -> None:
-    directory, kind = pusher.directory(), entry.kind or name
+def _add(pusher: _Pusher, name: str, kind: str, change: _EntryChange, form: str, *, may_replace: bool) -> None:
+    directory, found = pusher.directory(), provider_class(kind)
     with editing_providers(directory) as entries:
         stored = entries.get(name)
         own_kind = None if stored is None else stored.kind or name
         old = stored if own_kind == kind else None
+        before = old or ProviderEntry({}, kind=None if name == kind else kind)
+        entry = change.applied_to(before, found, renews_keys=may_replace)
         generated = found.generated_settings()
-        if old is not None and not may_replace:
-            generated |= {key: old.settings[key] for key in generated if key in old.settings}
-        has_new_key = (old is None or may_replace) and bool(generated.keys() - entry.settings.keys())
+        has_new_key = bool(generated.keys() - entry.settings.keys())
         entry = replace(entry, settings=generated | dict(entry.settings))
         created = create_provider(kind, entry.settings)
         facts = created.describe() | _proxy_of(entry)

@@ -170,7 +170,7 @@ class ProviderOption:
     """An option of ``lanyinglog provider add``, and a key of the provider's settings: ``key_id`` is ``--key-id``.
 
     The setting of a ``list`` is a list of text, that of a ``flag`` is true, and that of a file is the file's text.
-    A ``switch`` has a second flag that begins with ``--no-``, and its setting is true or false.
+    A second flag that begins with ``--no-`` removes the setting of a ``flag``, and makes that of a ``switch`` false.
     """
 
     name: str
