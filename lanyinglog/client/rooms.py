@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import NamedTuple, Self
+from typing import Any, NamedTuple, Self, TypeVar
 
 import anyio.lowlevel
 
@@ -13,11 +12,18 @@ from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.tables.table import Table, TableContext
 from lanyinglog.client.tables.watch import Watch
-from lanyinglog.errors import BadRequest, Forbidden
+from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format import rooms
+from lanyinglog.format.conditions import CONDITIONS_MAX, Condition
 from lanyinglog.format.rooms import MEMBERSHIPS_AT_ONCE_MAX, ROOMS_TABLE, MembershipKey
 from lanyinglog.format.tables import Change, Row
 from lanyinglog.text.values import Duration
+
+ADD_ATTEMPTS_MAX = 32
+"""An attempt fails only if another writer has added one of its users, whom the next one leaves out."""
+
+T = TypeVar("T")
+Membership = TypeVar("Membership", bound=tuple[Any, ...])
 
 
 class RoomMember(NamedTuple):
@@ -68,11 +74,14 @@ class Rooms:
         self._table = Table(ROOMS_TABLE, context)
 
     async def add(
-        self, room: str, users: str | Iterable[str], *, role: str = "", timeout: Duration | None = None
+        self, room: str, users: str | Iterable[str], *, role: str | None = None, timeout: Duration | None = None
     ) -> None:
-        """Makes one user or several members with ``role``. It replaces the role that they have, also if it is empty."""
+        """Makes one user or several members, with ``role``. Without one, members keep theirs, and others become plain
+        members. The role ``""`` makes all of them plain members.
+        """
         rooms.check_room(room)
-        rooms.check_role(role)
+        if role is not None:
+            rooms.check_role(role)
         await self.add_many(((room, user, role) for user in rooms.user_list(users)), timeout=timeout)
 
     async def remove(self, room: str, users: str | Iterable[str], *, timeout: Duration | None = None) -> None:
@@ -96,7 +105,7 @@ class Rooms:
         wanted = dict(members) if isinstance(members, Mapping) else dict.fromkeys(rooms.user_list(members))
         if not wanted:
             raise BadRequest(f"an empty list would remove all members of {room!r}: if that is meant, use remove")
-        listed = ((room, user, "" if role is None else role) for user, role in wanted.items())
+        listed = ((room, user, role) for user, role in wanted.items())
         await _checked_parts(listed, ("room", "user", "role"))
         held = await self.members(room, timeout=timeout)
         change = RosterChange(
@@ -112,12 +121,17 @@ class Rooms:
                 await self._context.publish([row_change for step in part for row_change in step], (), timeout)
         return change
 
-    async def add_many(self, memberships: Iterable[tuple[str, str, str]], *, timeout: Duration | None = None) -> None:
+    async def add_many(
+        self, memberships: Iterable[tuple[str, str, str | None]], *, timeout: Duration | None = None
+    ) -> None:
         """Adds each ``(room, user, role)``, as `add` does. ``timeout`` applies to each 1,000."""
+
+        async def publish(changes: Sequence[Change], conditions: Sequence[Condition]) -> None:
+            if changes:
+                await self._context.publish(changes, conditions, timeout)
+
         for part in await _checked_parts(memberships, ("room", "user", "role")):
-            await self._context.publish(
-                [change for membership in part for change in rooms.addition(*membership)], (), timeout
-            )
+            await add_members(self._table, part, publish, timeout)
 
     async def remove_many(self, memberships: Iterable[tuple[str, str]], *, timeout: Duration | None = None) -> None:
         """Removes each ``(room, user)``, as `remove` does. ``timeout`` applies to each 1,000."""
@@ -202,16 +216,49 @@ class RoomWatch(AsyncWithOnly):
                 yield member
 
 
-async def _checked_parts(
-    memberships: Iterable[tuple[str, ...]], fields: tuple[str, ...]
-) -> list[list[tuple[str, ...]]]:
+async def add_members(
+    table: Table,
+    memberships: Sequence[tuple[str, str, str | None]],
+    store: Callable[[Sequence[Change], Sequence[Condition]], Awaitable[T]],
+    timeout: Duration | None = None,
+) -> T:
+    """Calls ``store`` with the batch that adds each ``(room, user, role)``, and again if that raises `Conflict`.
+
+    The batch leaves out members whose role is None, so it may be empty. It requires that the others without a role are
+    still no members, as far as a batch has room for conditions.
+    """
+    unnamed = {rooms.membership_keys(room, user)[1] for room, user, role in memberships if role is None}
+    attempts = 0
+    while True:
+        members: set[str] = set()
+        if unnamed:  # otherwise the batch keeps its place in call order
+            members.update(await table.get_many(unnamed, linearizable=True, timeout=timeout))
+        conditions = [Condition.row(ROOMS_TABLE, key, 0) for key in sorted(unnamed - members)[:CONDITIONS_MAX]]
+        changes: list[Change] = []
+        for room, user, role in memberships:
+            key = rooms.membership_keys(room, user)[1]
+            if role is not None or key not in members:
+                changes += rooms.addition(room, user, role or "")
+                members.add(key)
+        try:
+            return await store(changes, conditions)
+        except Conflict:
+            attempts += 1
+            if attempts == ADD_ATTEMPTS_MAX:
+                raise
+
+
+async def _checked_parts(memberships: Iterable[Membership], fields: tuple[str, ...]) -> list[list[Membership]]:
     """Validates ``memberships``, and returns them in lists that each fit into a batch."""
-    parts: list[list[tuple[str, ...]]] = []
+    parts: list[list[Membership]] = []
     for number, membership in enumerate(memberships):
         if not isinstance(membership, tuple | list) or len(membership) != len(fields):
             raise TypeError(f"a membership must be ({', '.join(fields)}), not {membership!r:.99}")
-        for check, name in zip((rooms.check_room, rooms.check_user, rooms.check_role), membership, strict=False):
-            check(name)
+        room, user, *role = membership
+        rooms.check_room(room)
+        rooms.check_user(user)
+        if role and role[0] is not None:
+            rooms.check_role(role[0])
         if number % MEMBERSHIPS_AT_ONCE_MAX == 0:
             if parts:  # a million take seconds. The first part must not wait, or it would lose its place in call order
                 await anyio.lowlevel.checkpoint()
@@ -224,11 +271,7 @@ async def leave_all_rooms(client: LogAccess, user: str) -> None:
     """Removes ``user`` from every room, also from one whose name is not valid."""
     table, prefix, after = client.table(ROOMS_TABLE), rooms.user_prefix(user), None
     while True:
-        try:
-            page = await table.page(prefix, after=after, linearizable=after is None)
-        except Forbidden as error:  # a rule that names each table of push may be older than rooms
-            logging.getLogger("lanyinglog").warning("%r stays in any rooms: %s", user, error.message)
-            return
+        page = await table.page(prefix, after=after, linearizable=after is None)
         keys = [key for row in page.rows for key in rooms.membership_keys(row.key.removeprefix(prefix), user)]
         if keys:
             await client.publish_batch([Change.delete(ROOMS_TABLE, key) for key in keys])

@@ -5,6 +5,7 @@ from support.client.table_scenarios import go
 
 import lanyinglog
 import lanyinglog.sync
+from lanyinglog.client.rooms import add_members
 from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format.rooms import ROOMS_TABLE
 
@@ -28,12 +29,37 @@ def test_members_are_added_changed_listed_and_removed(cluster, backend):
         assert await rooms.of("anna") == {"7": "speaker", "7:anna": ""}
         async with rooms.watch(user="anna") as own:
             assert len([one async for one in own.current()]) == 2
-            await rooms.add("7", "anna")
+            await rooms.add("7", "anna", role="")
             await rooms.remove("7", ["anna", "nobody"])
             assert brief([await anext(own), await anext(own)]) == [("7", "anna", "", False), ("7", "anna", "", True)]
         assert (await rooms.members("7"), await rooms.of("anna")) == ({"李:4:": "speaker"}, {"7:anna": ""})
 
     go(backend, cluster, main)
+
+
+def test_without_a_role_members_keep_theirs(client):
+    client.rooms.add("7b", "anna", role="teacher")
+    client.rooms.add("7b", ["anna", "ben"])
+    client.rooms.add_many([("7b", "anna", None), ("7b", "cem", "speaker"), ("7b", "cem", None)])
+    assert client.rooms.members("7b") == {"anna": "teacher", "ben": "", "cem": "speaker"}
+
+
+def test_a_role_that_is_given_between_the_read_and_the_write_stays(cluster, backend):
+    async def main(client, _):
+        async def store(changes, conditions):
+            await client.rooms.add("7b", "anna", role="teacher")
+            await client.publish_batch(changes, conditions=conditions)
+
+        await add_members(client.table(ROOMS_TABLE), [("7b", "anna", None), ("7b", "ben", None)], store)
+        assert await client.rooms.members("7b") == {"anna": "teacher", "ben": ""}
+
+    go(backend, cluster, main)
+
+
+def test_more_users_than_a_batch_has_conditions_are_added_in_one(client):
+    users = [f"{number:0255}" for number in range(1_000)]
+    client.rooms.add("r" * 64, users)
+    assert list(client.rooms.members("r" * 64)) == users
 
 
 def test_a_batch_changes_members_together_with_its_messages_or_not_at_all(client):

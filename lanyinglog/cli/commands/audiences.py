@@ -11,7 +11,7 @@ import click
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings.user_mistakes import mistakes_in_users
+from lanyinglog.cli.warnings.user_mistakes import confirm_users
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.broadcasts.user_lists import LIST_BYTES_MAX, UserList, parse_user_list
 
@@ -64,21 +64,18 @@ def _members(client: Client, name: str) -> Iterator[tuple[str, float | None]]:
 @_USERS
 @click.option("--score-column", metavar="TITLE", help="The column of --file that has scores, for broadcast send --top.")
 @click.option("--replace", is_flag=True, help="Also remove all members who are not given.")
-@click.option("--yes", is_flag=True, help="With --replace: remove members even if the users may have been misread.")
+@click.option("--yes", is_flag=True, help="Go on even if the users may have been mistyped or misread.")
 @with_client()
 def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source: Any) -> None:
     """Add users to AUDIENCE, which this creates if need be. If it is interrupted, run it again."""
     listed = _listed(form=form, **source)
     if not (users := listed.users):
         raise ConfigError("give users, or --file")
-    mistakes = list(mistakes_in_users(source["users"]))
-    for mistake in mistakes:
-        output.warn(mistake, form=form)
-    if replace and (mistakes or listed.guess) and not yes:
+    if not yes:
+        confirm_users(source["users"])
+    if replace and listed.guess and not yes:
         stays = Counter(user in users for user, _ in _members(client, name))
         listed.check_replaces(stays.total(), stays[True])
-        if mistakes and stays[False]:
-            output.confirm(f"Remove {stays[False]:,} of the {stays.total():,} members of {name}?")
     count = client.audiences.add(name, users, replace=replace)
     scored = sum(score is not None for score in users.values())
     summary = f"{'set' if replace else 'added'} {count:,} users" + (f", {scored:,} with a score" if scored else "")
@@ -88,13 +85,13 @@ def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source
 @audience.command(cls=Command)
 @_NAME
 @_USERS
-@click.option("--yes", is_flag=True, help="Do not ask before removing the whole audience.")
+@click.option("--yes", is_flag=True, help="Do not ask before removing the whole audience, or about mistyped users.")
 @with_client()
 def remove(name: str, yes: bool, client: Client, form: str, **source: Any) -> None:
     """Remove users from AUDIENCE. Without users or --file, remove the whole audience."""
     if users := _listed(form=form, **source).users:
-        for mistake in mistakes_in_users(source["users"]):
-            output.warn(mistake, form=form)
+        if not yes:
+            confirm_users(source["users"])
         count = client.audiences.remove(name, list(users))
     else:
         client.audiences.check_exists(name)

@@ -15,7 +15,7 @@ import click
 from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.options import Command, stacked
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings.user_mistakes import mistakes_in_users
+from lanyinglog.cli.warnings.user_mistakes import confirm_users
 from lanyinglog.client.rooms import member_in
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden
 from lanyinglog.format.key_fields import ROOM_KINDS
@@ -61,7 +61,9 @@ def room() -> None:
     """Manage the members of rooms. In a key's permissions, {room} stands for each room of the token's user."""
 
 
-def _listed(name: str | None, users: tuple[str, ...], file: BinaryIO | None, form: str, **reading: Any) -> _Roles:
+def _listed(
+    name: str | None, users: tuple[str, ...], file: BinaryIO | None, form: str, yes: bool, **reading: Any
+) -> _Roles:
     if name is not None:
         check_room(name)
     if file is None:
@@ -69,8 +71,8 @@ def _listed(name: str | None, users: tuple[str, ...], file: BinaryIO | None, for
             raise ConfigError(f"--{given[0].replace('_', '-')} needs --file")
         if name is None or not users:
             raise ConfigError("give a room and users, or --file")
-        for mistake in mistakes_in_users(users):
-            output.warn(mistake, form=form)
+        if not yes:
+            confirm_users(users)
         return {(name, user): None for user in users}
     if users:
         raise ConfigError("USER and --file are mutually exclusive")
@@ -110,12 +112,12 @@ def _print_change(verb: str, listed: _Roles, name: str | None, form: str) -> Non
 
 @room.command(cls=Command)
 @_MEMBERS
-@click.option("--role", metavar="ROLE", help="Their role, for {room:ROLE} in a key.  [none: a plain member]")
+@click.option("--role", metavar="ROLE", help='Their role, for {room:ROLE} in a key, or "" for plain members.')
 @click.option("--role-column", metavar="TITLE", help='The column of --file that has the roles, or "" for none.  [role]')
 @click.option("--any-role", is_flag=True, help="Take the roles of --file as written, also if no key names them.")
 @click.option("--replace", is_flag=True, help="Also remove all other members of those rooms. It shows them and asks.")
 @click.option("--dry-run", is_flag=True, help="With --replace: only show what would change.")
-@click.option("--yes", is_flag=True, help="With --replace: do not ask for confirmation.")
+@click.option("--yes", is_flag=True, help="Do not ask about users who look mistyped, or before --replace removes any.")
 @with_client()
 def add(
     name: str | None,
@@ -128,14 +130,14 @@ def add(
     form: str,
     **source: Any,
 ) -> None:
-    """Add users to ROOM, or set their role. Without a role, a member becomes a plain member, except with --replace.
+    """Add users to ROOM, or set their role. Without a role, members keep theirs.
 
     Up to 1,000 are added atomically. If it is interrupted, run it again.
     """
     check_role(role or "")
     if dry_run and not replace:
         raise ConfigError("--dry-run needs --replace")
-    listed = _listed(name, form=form, **source)
+    listed = _listed(name, form=form, yes=yes, **source)
     if role is not None and None not in listed.values():
         raise ConfigError('the file has a column of roles: omit --role, or ignore that with --role-column ""')
     _warn_of_twins((own for own, _ in listed), form)
@@ -143,7 +145,7 @@ def add(
     listed = {
         (own, check_user(user)): role if its_role is None else its_role for (own, user), its_role in listed.items()
     }
-    new_roles = {member: new_role for member, new_role in listed.items() if new_role is not None or not replace}
+    new_roles = {member: new_role for member, new_role in listed.items() if new_role is not None}
     for concern, remedy in _concerns(client, new_roles):
         if remedy and source["file"] is not None and not any_role:
             raise BadRequest(f"nothing was changed: {concern}. {remedy}")
@@ -151,7 +153,7 @@ def add(
     if replace:
         _replace(client, listed, form, dry_run=dry_run, yes=yes)
         return
-    client.rooms.add_many([(own, user, its_role or "") for (own, user), its_role in listed.items()])
+    client.rooms.add_many([(own, user, its_role) for (own, user), its_role in listed.items()])
     _print_change("added", listed, name, form)
 
 
@@ -183,7 +185,7 @@ def _replace(client: Client, listed: _Roles, form: str, *, dry_run: bool, yes: b
         output.note("this is a preview: nothing was changed")
 
 
-def _concerns(client: Client, listed: _Roles) -> Iterator[tuple[str, str | None]]:
+def _concerns(client: Client, listed: dict[tuple[str, str], str]) -> Iterator[tuple[str, str | None]]:
     """How ``listed`` may leave members without their rights. What is likely a misreading comes with a remedy."""
     named, as_written = _roles_in_keys(client), "Correct the list, or say --any-role"
     unknown = sorted({role for role in listed.values() if role} - named) if named else []
@@ -200,10 +202,7 @@ def _concerns(client: Client, listed: _Roles) -> Iterator[tuple[str, str | None]
         (own, user), held = next(iter(losses.items()))
         concern = f"this takes the role {held} from {user!r} in {own!r}"
         concern += f", and the roles of {len(losses) - 1:,} more" * (len(losses) > 1)
-        if listed[own, user] is None:
-            yield concern, 'Name the column of roles with --role-column, or say --role "" for plain members'
-        else:
-            yield concern, as_written if named and any(map(listed.get, losses)) else None
+        yield concern, as_written if named and any(map(listed.get, losses)) else None
 
 
 def _roles_in_keys(client: Client) -> set[str]:
@@ -224,6 +223,7 @@ def _roles_held(client: Client, members: Iterator[tuple[str, str]]) -> Iterator[
 
 @room.command(cls=Command)
 @_MEMBERS
+@click.option("--yes", is_flag=True, help="Do not ask about users who look mistyped.")
 @with_client()
 def remove(name: str | None, client: Client, form: str, **source: Any) -> int:
     """Remove users from ROOM. Their subscriptions to it end. Exits with 1 if none of them was a member."""

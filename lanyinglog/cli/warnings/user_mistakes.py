@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
+from lanyinglog.cli.terminal import output
 from lanyinglog.push.spreadsheets import WIDE_SEPARATORS
 
 
-def mistakes_in_users(users: Sequence[str]) -> Iterator[str]:
-    """Warnings about ``users`` that are given as arguments. Each kind of mistake is named once."""
-    joined = [user for user in users if _has_separator(user)]
-    if joined:
-        yield f"{joined[0]!r} is taken as one user: put spaces between several"
+def confirm_users(users: Sequence[str]) -> None:
+    """Asks if one of ``users``, which are given as arguments, looks like several users or like a file."""
     for user in users:
+        if _has_separator(user):
+            output.confirm(f"Take {user!r} as one user? For several, put spaces between them.")
+            return
         if "." in user and os.path.isfile(user):
-            yield f"{user!r} is taken as a user: for the users in that file, say --file"
-            break
+            output.confirm(f"Take {user!r} as a user? For the users in that file, say --file.")
+            return
 
 
 def _has_separator(user: str) -> bool:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from lanyinglog.client.rooms import member_in
+from lanyinglog.client.conditions import RelayedCondition
+from lanyinglog.client.rooms import add_members, member_in
 from lanyinglog.errors import BadRequest
 from lanyinglog.format import rooms
+from lanyinglog.format.conditions import Condition
 from lanyinglog.format.notifications import USER_BYTES_MAX
+from lanyinglog.format.results import Stored
 from lanyinglog.format.rooms import MEMBERSHIPS_AT_ONCE_MAX, ROOM_BYTES_MAX, ROOMS_TABLE
 from lanyinglog.format.tables import PAGE_ROWS_MAX, Change
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
+from lanyinglog.gateway.push.local_log import LocalLog
 from lanyinglog.gateway.reads.freshness import MAIN_MIN_SEQ
 from lanyinglog.gateway.reads.starts import newest_seq
 from lanyinglog.gateway.routing.json_body import read_object
@@ -21,8 +25,10 @@ from lanyinglog.gateway.routing.parameters import Parameter, number
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
+from lanyinglog.gateway.storing.write import Once, Pooled, Write
 from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
-from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items
+from lanyinglog.gateway.writes.publish import IDEMPOTENCY_KEY, TIMEOUT, store_items, writing
+from lanyinglog.gateway.writes.trace_context import context_of, traced
 from lanyinglog.session.tables import read
 from lanyinglog.wire.tables import RowsScan
 
@@ -50,15 +56,51 @@ _PAGE = (
 
 
 async def _add(request: Request) -> Response:
-    """Add up to 1,000 users to a room, atomically. The role replaces that of a member, and is empty by default."""
+    """Add up to 1,000 users to a room, atomically. Without a role, members keep theirs. The empty role is that of a
+    plain member.
+    """
     body = await read_object(request, ("users", "role"), bytes_max=JSON_BYTES_MAX)
-    role = "" if body.get("role") is None else body["role"]
-    return await _change(request, body, lambda room, user: rooms.addition(room, user, role))
+    began, room, users, role = time.monotonic(), request.values[_ROOM.name], _users_in(body), body.get("role")
+    if role is None:
+        return as_json(await _add_keeping_roles(request, room, users, began))
+    additions = [change for user in users for change in rooms.addition(room, user, role)]
+    return as_json(await store_items(request, additions, began))
+
+
+async def _add_keeping_roles(request: Request, room: str, users: list[str], began: float) -> dict[str, Any]:
+    """Adds those of ``users`` who are no members, and returns the fields of the response."""
+    table = LocalLog(request).table(ROOMS_TABLE)
+    # The rows that are written depend on who is a member, so the request itself must identify a retry.
+    asked = [change for user in users for change in rooms.addition(room, user)]
+    producer: Pooled | Once = Pooled()
+    if request.idempotency_key is not None:
+        producer = Once(request.idempotency_key, identity=asked)
+
+    async def store(changes: Sequence[Change], conditions: Sequence[Condition]) -> Stored:
+        if not changes:  # the response has a seq, and the log must learn the idempotency key
+            key = rooms.membership_keys(room, users[0])[1]
+            row = await table.get(key)
+            changes = rooms.addition(room, users[0], rooms.role_in(row.value) if row else "")
+            conditions = [Condition.row(ROOMS_TABLE, key, row.seq if row else 0)]
+        items = traced(changes, context_of(request.headers))
+        relayed = [RelayedCondition(*condition) for condition in conditions]
+        write = Write(items, request.values[TIMEOUT.name], relayed, owner=request.owner, producer=producer)
+        return await request.context.batches.store(write)
+
+    with writing(request, asked, ()):
+        stored = await add_members(table, [(room, user, None) for user in users], store)
+    count = stored.count or len(asked)  # the log may have forgotten the size of a repeated batch
+    seqs = {"acknowledged": count, "first_seq": stored.first_seq, "last_seq": stored.first_seq + count - 1}
+    seconds = round(time.monotonic() - began, 6)
+    return seqs | {"timestamp": stored.timestamp, "duplicate": stored.duplicate, "seconds": seconds}
 
 
 async def _remove(request: Request) -> Response:
     """Remove up to 1,000 users from a room, atomically."""
-    return await _change(request, await read_object(request, ("users",), bytes_max=JSON_BYTES_MAX), rooms.removal)
+    body = await read_object(request, ("users",), bytes_max=JSON_BYTES_MAX)
+    began, room = time.monotonic(), request.values[_ROOM.name]
+    removals = [change for user in _users_in(body) for change in rooms.removal(room, user)]
+    return as_json(await store_items(request, removals, began))
 
 
 async def _leave(request: Request) -> Response:
@@ -67,12 +109,11 @@ async def _leave(request: Request) -> Response:
     return as_json(await store_items(request, changes, time.monotonic()))
 
 
-async def _change(request: Request, body: Mapping[str, Any], changes: Callable[[str, str], list[Change]]) -> Response:
-    began, users = time.monotonic(), body.get("users")
+def _users_in(body: Mapping[str, Any]) -> list[str]:
+    users = body.get("users")
     if not isinstance(users, list) or not 1 <= len(users) <= MEMBERSHIPS_AT_ONCE_MAX:
         raise BadRequest(f"users must be an array of 1 to {MEMBERSHIPS_AT_ONCE_MAX} names, not {users!r:.99}")
-    room = request.values[_ROOM.name]
-    return as_json(await store_items(request, [change for user in users for change in changes(room, user)], began))
+    return users
 
 
 async def _members(request: Request) -> Response:
