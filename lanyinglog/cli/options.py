@@ -42,7 +42,7 @@ class Command(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         try:
             _reject_misspelt(ctx)
-            _warn_of_unused_tls(ctx)
+            _check_unused_tls(ctx)
             return super().invoke(ctx)
         except OutputLost:
             raise  # the work may be done: see `cli.program.run`
@@ -139,9 +139,9 @@ def _reject_misspelt(context: click.Context) -> None:
             raise ConfigError(f"unknown variable {name}; did you mean {near[0]}?")
 
 
-def _warn_of_unused_tls(context: click.Context) -> None:
-    """Warns about TLS options that have no effect. A user who passes them before ``node`` would otherwise assume that
-    the node uses TLS.
+def _check_unused_tls(context: click.Context) -> None:
+    """Warns about TLS options that have no effect. Before ``node`` or ``edge`` they raise `ConfigError`, because that
+    process would serve without TLS.
     """
     typed = _typed_tls(context)[::2]
     if not typed:
@@ -149,14 +149,12 @@ def _warn_of_unused_tls(context: click.Context) -> None:
     names = {param.name for param in context.command.params}
     if context.command.name in ("node", "edge"):
         own = "a node's" if context.command.name == "node" else "an edge's"
-        why = f"the options for {own} own certificate go after the command"
-    elif context.params.get("server") and not is_typed(context, "directory"):  # the --server of backup
+        raise ConfigError(f"the options for {own} own certificate go after the command: move {', '.join(typed)}")
+    if context.params.get("server") and not is_typed(context, "directory"):  # the --server of backup
         return
-    elif "servers" not in names or applies(context, *sorted(names & {"directory", "servers"})) == "directory":
+    if "servers" not in names or applies(context, *sorted(names & {"directory", "servers"})) == "directory":
         why = "it applies to connections to --server; local nodes have their own TLS settings"
-    else:
-        return
-    warn(f"{', '.join(typed)} before the command is ignored: {why}", form=context.params.get("form") or "auto")
+        warn(f"{', '.join(typed)} before the command is ignored: {why}", form=context.params.get("form") or "auto")
 
 
 def _typed_tls(context: click.Context) -> list[str]:

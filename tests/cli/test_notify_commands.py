@@ -23,13 +23,13 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         run("cluster", "stop", "--dir", directory)
 
 
-def test_erasing_a_mistyped_name_warns(server):
+def test_erasing_a_mistyped_name_warns_or_is_refused(server):
     forgot = run("user", "forget", "nobodyy", "--yes", "--format", "table", "--server", server)
     assert forgot.code == 0 and "has no devices and no notifications" in forgot.err
     escaped = f"user.{topic_token('李娜')}"
     assert run("publish", f"{escaped}.chat", "hello", "--server", server).code == 0
     purged = run("log", "purge", "user.李娜.>", "--yes", "--server", server)
-    assert purged.code == 0 and escaped in purged.err
+    assert purged.code == 2 and escaped in purged.err
 
 
 def test_vendor_settings_are_changed_one_at_a_time(server):
@@ -133,7 +133,8 @@ def test_a_template_is_kept_by_language_and_reaches_a_user_in_hers(server):
     assert ok("template", "show", "shipped", "--language", "zh_TW", "--arg", "order=a=b").rows[0]["title"] == "订单 a=b"
     assert "'cn' is no known language" in run("user", "prefer", "lin", "--language", "cn", "--server", server).err
     ok("user", "prefer", "lin", "--language", "zh-CN")
-    assert "needs the argument order" in ok("notify", "lin", "--template", "shipped").err
+    refused = run("notify", "lin", "--template", "shipped", "--server", server)
+    assert refused.code == 1 and "needs the argument order" in refused.err
     button = ("--action", "track=Track", "--action-url", "track=/42")
     ok("notify", "lin", "--template", "shipped", "--arg", "order=42", "--badge", "unread", *button)
     ok("user", "prefer", "lin", "--language", "")  # it waits for the planner
@@ -169,7 +170,7 @@ def test_a_provider_that_no_pusher_has_gets_a_warning(server):
     assert "https://www.shop.example/sale" in link
 
 
-def test_a_change_that_breaks_the_users_of_a_template_gets_a_warning(server):
+def test_a_change_that_breaks_the_users_of_a_template_needs_a_yes(server):
     change = ("template", "set", "sale", "--language")
     assert warnings(server, *change, "en", "--title", "Sale {day}") == []
     with sync.connect(server) as client:
@@ -181,10 +182,14 @@ def test_a_change_that_breaks_the_users_of_a_template_gets_a_warning(server):
             server, *change, "zh", "--title", "{day}", "--vendor-id", "xaomi=1", "--vendor-id", "oppo=1"
         )
         assert "--vendor-id names xaomi," in vendor
-        added, broken = warnings(server, *change, "de", "--title", "{dya}")
-        assert "adds the argument dya to sale, which had day" in added and kept in broken
-        [broken] = warnings(server, "template", "remove", "sale")
-        assert kept in broken and "there is no template sale" in broken
+        for breaking in ((*change, "de", "--title", "{dya}"), ("template", "remove", "sale")):
+            refused = run(*breaking, "--server", server)
+            assert refused.code == 2 and kept in refused.err and cancelled not in refused.err
+        [added] = warnings(server, *change, "de", "--title", "{dya}", "--yes")
+        assert "adds the argument dya to sale, which had day" in added
+        assert warnings(server, "template", "remove", "sale", "--yes") == []
+        refused = run("notify", "gus", "--template", "sale", "--server", server)
+        assert refused.code == 1 and "there is no template sale" in refused.err
         client.notify("gus", "Older")
         failed = client.notify("gus", template="sale")
         assert client.push.prefer("gus", wait=60)

@@ -154,9 +154,9 @@ def test_an_option_without_effect_is_named(
     assert capfd.readouterr().err.startswith(f"lanyinglog: {flag} is ignored: ")
 
 
-def test_a_certificate_before_the_verb_node_is_said_to_be_ignored(capsys: pytest.CaptureFixture[str]) -> None:
-    assert program.run(["--tls-cert", "n1.pem", "node"]) == 2  # it has no name
-    assert "--tls-cert before the command is ignored" in capsys.readouterr().err
+def test_a_certificate_before_the_verb_node_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    assert program.run(["--tls-cert", "n1.pem", "node"]) == 2
+    assert "go after the command: move --tls-cert" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from web.node import needs_node, start
 
 import lanyinglog
 from lanyinglog.client import warning_sink
+from lanyinglog.push.names import SETUP_TABLE, STRICTNESS_KEYS
 
 JS = pytest.param("js", marks=needs_node)
 
@@ -77,6 +78,7 @@ def ways(cluster, caplog):
     with lanyinglog.sync.connect(cluster.server) as client:
         client.audiences.add("shoppers", ["anna", "bob"])
         client.push.set_category("offers")
+        client.push.set_strict_categories(False)  # or a test's opt-in would turn them on for the others
         yield Ways(cluster, client, caplog)
 
 
@@ -125,25 +127,72 @@ def test_a_choice_for_a_category_that_is_not_set_is_warned_of(ways, choice):
     assert "offer was never set" in ways.call("python", calls, KIND="offer")
 
 
-END_OPT_IN = [
-    {
-        "cli": "category set NAME --no-opt-in",
-        "python": "client.push.set_category('NAME', cap='2/day')",
-        "http": """PUT push/categories/NAME '{"cap": "2/day"}'""",
-        "js": "client.categories.set('NAME', { cap: '2/day' })",
-    },
-    {
+SET_CAP = {
+    "cli": "category set NAME --cap 3/day",
+    "python": "client.push.set_category('NAME', cap='3/day')",
+    "http": """PUT push/categories/NAME '{"cap": "3/day"}'""",
+    "js": "client.categories.set('NAME', { cap: '3/day' })",
+}
+CLEAR_RULES = {
+    "cli": "category set NAME --quiet '' --no-opt-in --vendor vivo.category=",
+    "python": "client.push.set_category('NAME', quiet=None, opt_in=False, vendor=None)",
+    "http": """PUT push/categories/NAME '{"quiet": null, "opt_in": false, "vendor": {"vivo": null}}'""",
+    "js": "client.categories.set('NAME', { quiet: null, optIn: false, vendor: { vivo: { category: null } } })",
+}
+
+
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_a_category_keeps_each_rule_until_a_call_clears_it(ways, way):
+    def stored():
+        return next(category.to_json() for category in ways.client.push.categories() if category.name == ways.name)
+
+    rules = {"quiet": ["22:00", "08:00"], "zone": "Asia/Tokyo", "opt_in": True, "vendor": {"vivo": {"category": "IM"}}}
+    ways.client.push.set_category(ways.name, **rules)
+    assert ways.call(way, SET_CAP) == ""
+    assert stored() == {"name": ways.name, "cap": "3/day", **rules}
+    assert ways.call(way, CLEAR_RULES) == ""
+    assert stored() == {"name": ways.name, "cap": "3/day", "quiet": None, "zone": "Asia/Tokyo", "opt_in": False}
+
+
+def test_null_does_not_end_an_opt_in(ways):
+    told = ways.http(f"""PUT push/categories/{ways.name} '{{"cap": "3/day", "opt_in": null}}'""")
+    assert told.startswith("refused: opt_in must be true or false")
+
+
+def forget_strictness(client):
+    for key in STRICTNESS_KEYS:
+        client.table(SETUP_TABLE).delete(key)
+
+
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_a_new_opt_in_turns_strict_categories_on_and_says_so(ways, way):
+    calls = {
+        "cli": "category set NAME --opt-in",
+        "python": "client.push.set_category('NAME', opt_in=True)",
+        "http": """PUT push/categories/NAME '{"opt_in": true}'""",
+        "js": "client.categories.set('NAME', { optIn: true })",
+    }
+    forget_strictness(ways.client)
+    assert "categories are strict from now on" in ways.call(way, calls)
+    assert ways.client.push.has_strict_categories()
+
+
+def test_doctor_reports_an_opt_in_until_the_cluster_has_chosen(ways):
+    ways.client.push.set_category(ways.name, opt_in=True)
+    forget_strictness(ways.client)
+    assert b"a misspelling bypasses the consent" in run("doctor", "--server", ways.cluster.server).out
+    ways.cli("category strict off")
+    assert b"a misspelling bypasses the consent" not in run("doctor", "--server", ways.cluster.server).out
+
+
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_removing_a_category_with_opt_in_is_warned_of(ways, way):
+    calls = {
         "cli": "category remove NAME --yes",
         "python": "client.push.remove_category('NAME')",
         "http": "DELETE push/categories/NAME",
         "js": "client.categories.remove('NAME')",
-    },
-]
-
-
-@pytest.mark.parametrize("calls", END_OPT_IN, ids=["set", "remove"])
-@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
-def test_the_end_of_an_opt_in_is_warned_of(ways, way, calls):
+    }
     for opt_in in (False, True):
         ways.client.push.set_category(ways.name, opt_in=opt_in)
         assert ("never consented" in ways.call(way, calls)) == opt_in
@@ -178,14 +227,14 @@ def test_a_category_can_ignore_quiet_hours(ways, way):
 
 # --------------------------------------------------------------------------------------------------------------- times
 @pytest.mark.parametrize("way", ["cli", "python", "http", JS])
-def test_quiet_hours_without_a_zone_are_warned_of(ways, way):
+def test_quiet_hours_without_a_zone_are_refused(ways, way):
     calls = {
         "cli": "category set NAME --quiet 22:00-08:00",
         "python": "client.push.set_category('NAME', quiet='22:00-08:00')",
         "http": """PUT push/categories/NAME '{"quiet": "22:00-08:00"}'""",
         "js": "client.categories.set('NAME', { quiet: '22:00-08:00' })",
     }
-    assert "count in UTC" in ways.call(way, calls)
+    assert ways.call(way, calls).startswith(f"refused: the quiet hours of {ways.name} need a zone")
     assert ways.cli(f"category set {ways.name} --quiet 22:00-08:00 --zone UTC") == ""
 
 
@@ -193,14 +242,23 @@ def test_quiet_hours_without_a_zone_are_warned_of(ways, way):
     ("way", "call"),
     [
         ("http", "POST topics/NAME?at=TIME text"),
+        ("python", "client.broadcasts.send('shoppers', 'Sale', at=datetime.fromisoformat('TIME'))"),
         ("http", """POST push/broadcasts '{"audience": "shoppers", "title": "Sale", "at": "TIME"}'"""),
         pytest.param("js", "client.broadcasts.send('shoppers', 'Sale', { at: 'TIME' })", marks=needs_node),
     ],
 )
-def test_a_time_that_is_taken_as_utc_is_warned_of(ways, way, call):
+def test_a_time_to_send_at_without_a_zone_is_refused(ways, way, call):
     time = f"{datetime.now(UTC) + timedelta(days=3):%Y-%m-%dT20:00}"
     assert ways.call(way, {way: call}, TIME=f"{time}Z") == ""
-    assert "has no zone" in ways.call(way, {way: call}, TIME=time)
+    told = ways.call(way, {way: call}, TIME=time)
+    assert told.startswith("refused") and "has no zone" in told
+
+
+def test_a_time_on_the_command_line_is_local(ways):
+    day = f"{datetime.now(UTC) + timedelta(days=200):%Y-%m-%d}"
+    line = f"broadcast send shoppers Sale --at {day}T08:00 --server {ways.cluster.server}"
+    assert run(*line.split(), environment={"TZ": "CST-8"}).code == 0
+    assert ways.client.broadcasts.list()[0].at == datetime.fromisoformat(f"{day}T00:00Z").timestamp()
 
 
 @pytest.mark.parametrize("way", ["cli", "python", "http", JS])
@@ -217,6 +275,18 @@ def test_a_delayed_message_whose_time_is_long_past_is_warned_of(ways, way):
 
 
 # --------------------------------------------------------------------------------------------------------- repetitions
+def test_a_repeated_request_does_not_add_a_member_again_who_was_removed_since(ways):
+    ways.client.rooms.add(ways.name, "anna", role="teacher")
+    request = f"""POST rooms/{ways.name}/members '{{"users": ["anna", "ben"]}}' Idempotency-Key:{ways.name}"""
+    assert ways.http(request) == ""
+    first_seq = ways.reply["first_seq"]
+    for removed in ((), ("anna", "ben")):
+        ways.client.rooms.remove(ways.name, removed)
+        assert ways.http(request) == ""
+        assert (ways.reply["duplicate"], ways.reply["first_seq"]) == (True, first_seq)
+    assert ways.client.rooms.members(ways.name) == {}
+
+
 @pytest.mark.parametrize("way", ["python", "http"])
 def test_a_named_delayed_message_that_was_cancelled_says_that_it_is_not_scheduled_again(ways, way):
     calls = {
@@ -257,11 +327,9 @@ def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
         ("python", "client.subscribe('orders.#')", "a.*.>"),
         ("cli", "history orders.#", "a.*.>"),
         ("python", "client.count('#')", "a.*.>"),
-        ("python", "[client.push.set_category('NAME', ignore_quiet=it) for it in (True, False)]", "no longer ignores"),
         ("python", "client.work('NAME', ['a', 'orders/+'])", "a.*.>"),
         ("cli", "webhook add NAME http://WEB/hook --filter orders.#", "a.*.>"),
         ("cli", "table set NAME --max-age 1d --yes", "has no rows"),
-        ("cli", "audience add NAME anna,bob", "taken as one user"),
     ],
 )
 def test_a_call_that_would_not_do_what_it_seems_to_is_warned_of(ways, way, call, words):
@@ -276,10 +344,11 @@ def test_a_broadcast_to_all_whose_title_is_an_audience_needs_a_yes(ways):
     assert "no users yet" in ways.cli("broadcast send shoppers --all --yes")  # there is no pusher, which would add them
 
 
-def test_replacing_members_by_mistyped_users_needs_a_yes(ways):
+def test_changing_members_by_mistyped_users_needs_a_yes(ways):
     ways.client.audiences.add(ways.name, ["anna", "bob"])
     replace = f"audience add {ways.name} anna,bob --replace"
-    assert f"refused: Remove 2 of the 2 members of {ways.name}?" in ways.cli(replace)
+    for line in (replace, f"audience add {ways.name} anna,bob", f"audience remove {ways.name} anna,bob"):
+        assert ways.cli(line).startswith("refused: Take 'anna,bob' as one user?")
     assert ways.client.audiences.info(ways.name).members == 2
     ways.cli(f"{replace} --yes")
     assert ways.client.audiences.info(ways.name).members == 1
@@ -295,13 +364,14 @@ def test_deleting_an_audience_is_refused_if_it_names_users(ways, way):
 
 
 @pytest.mark.parametrize("way", ["python", "http", JS])
-def test_replacing_an_audience_by_nobody_is_warned_of(ways, way):
+def test_replacing_an_audience_by_nobody_is_refused(ways, way):
     calls = {
         "python": "client.audiences.add('shoppers', [], replace=True)",
         "http": """PUT push/audiences/shoppers '{"users": []}'""",
         "js": "client.audiences.add('shoppers', [], { replace: true })",
     }
-    assert "removed all 2 members" in ways.call(way, calls)
+    assert ways.call(way, calls).startswith("refused: an empty list would remove all members")
+    assert ways.client.audiences.info("shoppers").members == 2
 
 
 @pytest.mark.parametrize(

@@ -106,7 +106,7 @@ def test_a_teacher_changes_and_lists_only_her_own_room_over_http(school):
     assert school.http("thea", f"{path}/members", {"users": ["a", "b", "c"], "role": "speaker"})[0] == 200
     assert school.http("thea", f"{path}/remove", {"users": ["b"]})[0] == 200
     batch = [
-        {"room": "三/1", "user": "a"},
+        {"room": "三/1", "user": "a", "role": ""},
         {"room": "三/1", "user": "c", "remove": True},
         {"topic": "plain.x", "payload": ""},
     ]
@@ -129,6 +129,18 @@ def test_a_teacher_changes_and_lists_only_her_own_room_over_http(school):
     assert school.backend.rooms.of("eve") == {}
 
 
+def test_without_a_role_members_keep_theirs_over_http_and_on_the_command_line(school):
+    school.backend.rooms.add("2k", "thea", role="teacher")
+    for body in ({"users": ["thea", "a"]}, {"users": ["thea"], "role": None}):
+        status, reply = school.http("thea", "/v1/rooms/2k/members", body)
+        assert (status, reply["acknowledged"]) == (200, 2)
+    assert school.cli("room", "add", "2k", "thea", "b").code == 0
+    assert school.cli("room", "add", "--file", "-", stdin=b"room,user\n2k,thea\n").code == 0
+    assert school.backend.rooms.members("2k") == {"a": "", "b": "", "thea": "teacher"}
+    assert school.http("thea", "/v1/rooms/2k/members", {"users": ["thea"], "role": ""})[0] == 200
+    assert school.backend.rooms.of("thea")["2k"] == ""
+
+
 def test_a_name_that_python_does_not_call_printable_can_be_used_and_revoked(school):
     name = "张\u3000伟\u200c\ue863\U0002ebf0"
     school.backend.rooms.add(name, name, role="teacher")
@@ -141,8 +153,11 @@ def test_a_name_that_python_does_not_call_printable_can_be_used_and_revoked(scho
 
 # -------------------------------------------------------------------------------------------------------- command line
 def test_the_command_line_warns_of_likely_slips(school, tmp_path):
-    added = school.cli("room", "add", "4a", "al,bo", "J\xf6rg", "Jo\u0308rg")
-    assert "taken as one user" in added.err and "spelt in two ways" in added.err
+    for verb in ("add", "remove"):
+        refused = school.cli("room", verb, "4a", "al,bo")
+        assert refused.code == 2 and "as one user?" in refused.err
+    added = school.cli("room", "add", "4a", "al,bo", "J\xf6rg", "Jo\u0308rg", "--yes")
+    assert added.code == 0 and "spelt in two ways" in added.err
     (roster := tmp_path / "4a.csv").touch()
     assert "say --file" in school.cli("room", "add", "4a", str(roster), "--replace", "--dry-run").err
     removed = school.cli("room", "remove", "4A", "J\xf6rg")
@@ -158,7 +173,6 @@ def test_the_command_line_warns_of_likely_slips(school, tmp_path):
     [
         (b"Room,User,Role\n5e,eva,Teacher\n", ["--any-role"]),
         (b"room,user,role\n5e,eva,Lehrer\n", ["--any-role"]),
-        (b"room,user\n5e,eva\n", ["--role", ""]),
         (b"id,room,who,role\n1,5e,eva,\n", ["--column", "who"]),
     ],
 )
@@ -199,6 +213,8 @@ def test_a_key_gets_the_right_to_change_rooms_and_is_tested_against_the_users_ro
     for asked in ("publish room.5a.chat", "table-read push.rooms:room:2:5a:tom"):
         assert school.cli("key", "test", "web", *asked.split(), "--user", "sara").rows[0]["may"]
     assert "give that option again" in school.cli("key", "set", "k", "--table-write", "u").err
+    assert table_rights("set", "k", "--table-read", "u")[1] == ["t", "push.rooms:{room:teacher}"]
+    assert table_rights("set", "k", "--table-write", "u", "--no-change-rooms")[1] == ["u"]
 
 
 def test_a_file_replaces_the_members_after_a_preview_and_a_confirmation(school):

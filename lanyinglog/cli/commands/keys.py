@@ -407,12 +407,14 @@ def change(name: str, yes: bool, client: Client, form: str, **rights: Any) -> No
     given, keys = _given(rights), _keys_by_name(client)
     known = keys.get(name, {})
     changes = _with_room_changes(given, known)
+    before, after = (any(map(_is_to_rooms, key_row.get("table_write", ()))) for key_row in (known, known | changes))
+    if before and not after and rights["change_rooms"] is None and not rights["change_rooms_as"]:
+        raise ConfigError(
+            "--table-write would replace the right to change rooms: give that option again, or --no-change-rooms"
+        )
     if known and not yes:
         _confirm_shared_users(name, changes, keys)
     row = client.ask("key_set", key=name, **changes)
-    before, after = (any(map(_is_to_rooms, key_row.get("table_write", ()))) for key_row in (known, row))
-    if before and not after and rights["change_rooms"] is None and not rights["change_rooms_as"]:
-        output.warn("--table-write has replaced the right to change rooms: give that option again", form=form)
     _print_rights([row], _COLUMNS, form=form)
     _warn_if_for_users(row, form)
     _warn_of_placeholders(given, form)

@@ -24,7 +24,7 @@ from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.diagnostics.holds import advice_for_hold, why_held
 from lanyinglog.diagnostics.reports import LogReport
-from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, Trimmed
+from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Trimmed
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.format.routes import MAIN, Routes, in_words
@@ -146,11 +146,8 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
     what = f"{at_least}{counted(sum(stat.messages for stat in stats), 'message')} of {counted(len(stats), 'topic')}"
     logs = Routes(client.logs()).logs_of([filter]) if stats else ()
     if not stats:
+        escaped_names.check_topics(client, filter)
         output.note(f"lanyinglog: no topic with messages matches {filter}")
-        try:
-            escaped_names.check_topics(client, filter)
-        except BadTopic as error:  # scripts purge what may be gone already, and must not fail
-            output.warn(error.message, form=form)
     if stats and not yes:
         output.confirm(
             f"Permanently purge {what} from {in_words(logs)}, with their dead letters and retained messages?"

@@ -8,7 +8,8 @@ from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.notification_options import ARGUMENTS, pairs_option
 from lanyinglog.cli.options import Command
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings.notification_mistakes import broken_broadcasts, unknown_providers
+from lanyinglog.cli.warnings.notification_mistakes import confirm_broken_broadcasts, unknown_providers
+from lanyinglog.client.push.templates import changed_template
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.notifications.languages import check_language
 from lanyinglog.push.notifications.templates import Template
@@ -30,6 +31,7 @@ def template() -> None:
 @pairs_option("--action", "actions", metavar="ID=TITLE", help="The title of a notification's button in this language.")
 @click.option("--default", is_flag=True, help="Use this language for users who have none of the others. [the first]")
 @pairs_option("--vendor-id", "vendor_ids", metavar="PROVIDER=ID", help="The id under which a vendor has approved it.")
+@click.option("--yes", is_flag=True, help="Do not ask before a change that makes an unfinished broadcast fail.")
 @with_client()
 def set_template(
     name: str,
@@ -39,6 +41,7 @@ def set_template(
     actions: dict[str, str] | None,
     default: bool,
     vendor_ids: dict[str, str] | None,
+    yes: bool,
     client: Client,
     form: str,
 ) -> None:
@@ -55,16 +58,17 @@ def set_template(
     languages = None if language is None else {language: texts}
     before = client.templates.get(name)
     mistakes = unknown_providers(client, "--vendor-id", [provider for provider, id in (vendor_ids or {}).items() if id])
-    changed = client.templates.change(
-        name, languages, default=language if default else None, vendor_ids=_removing_empty(vendor_ids or {})
-    )
+    new_default, ids = language if default else None, _removing_empty(vendor_ids or {})
+    if before is not None and not yes:
+        confirm_broken_broadcasts(client, name, changed_template(name, before, languages, new_default, ids))
+    changed = client.templates.change(name, languages, default=new_default, vendor_ids=ids)
     _print_template(changed, form)
     if before is not None and (
         added := [argument for argument in changed.placeholders if argument not in before.placeholders]
     ):
         change = f"the argument {', '.join(added)} to {name}, which had {', '.join(before.placeholders) or 'none'}"
         mistakes.append(f"this adds {change}: notifications without it will fail, in every language")
-    for mistake in (*mistakes, *broken_broadcasts(client, name, changed)):
+    for mistake in mistakes:
         output.warn(mistake, form=form)
 
 
@@ -102,15 +106,16 @@ def show(name: str, language: str | None, args: dict[str, str] | None, client: C
 @template.command(cls=Command)
 @_NAME
 @click.option("--language", metavar="TAG", help="Remove only this language.")
+@click.option("--yes", is_flag=True, help="Do not ask before removing one that an unfinished broadcast needs.")
 @with_client()
-def remove(name: str, language: str | None, client: Client, form: str) -> None:
+def remove(name: str, language: str | None, yes: bool, client: Client, form: str) -> None:
     """Remove the template NAME. Notifications with it that have not yet woken devices fail."""
     found = _existing(client, name)
     if language is None:
+        if not yes:
+            confirm_broken_broadcasts(client, name, None)
         client.templates.remove(name)
         output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)
-        for mistake in broken_broadcasts(client, name, None):
-            output.warn(mistake, form=form)
     elif (tag := check_language(language)) not in found.languages:
         raise BadRequest(f"{name} has no texts in {tag}: it has {', '.join(found.languages)}")
     elif tag == found.default:

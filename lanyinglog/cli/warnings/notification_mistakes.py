@@ -1,4 +1,4 @@
-"""Finds likely mistakes in what the commands for notifications are given. Each may be meant, so it is a warning."""
+"""Finds likely mistakes in what the commands for notifications are given. Each may be meant, so none is an error."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from lanyinglog.cli.connect import Client
+from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.format.notifications import Notification
 from lanyinglog.push.broadcasts.broadcast import Broadcast, setup_keys
@@ -19,7 +20,6 @@ from lanyinglog.push.providers.catalog import BUILT_IN
 from lanyinglog.push.providers.kinds import KIND_PREFIX, kinds_in
 from lanyinglog.push.providers.rows import PROVIDER_PREFIX, announcements
 from lanyinglog.push.rows import parse_row
-from lanyinglog.text.escaping import command
 
 _HOST_WITHOUT_SCHEME = re.compile(r"[\w-]+(\.[\w-]+)+([/?#]|$)")
 
@@ -79,8 +79,13 @@ def flaw_of_template(template: Template | None, content: Notification) -> str | 
     return None
 
 
-def broken_broadcasts(client: Client, name: str, template: Template | None) -> Iterator[str]:
-    """A warning for each unfinished broadcast that can't be rendered, now that ``name`` is ``template``."""
+def confirm_broken_broadcasts(client: Client, name: str, template: Template | None) -> None:
+    """Asks if an unfinished broadcast could not be rendered once ``name`` is ``template``."""
+    if broken := list(_broken_broadcasts(client, name, template)):
+        output.confirm(f"{'; '.join(broken):.1000}. Go on?")
+
+
+def _broken_broadcasts(client: Client, name: str, template: Template | None) -> Iterator[str]:
     setup, prefix = client.table(SETUP_TABLE), broadcast_key("")
     with suppress(Forbidden):
         for row in setup.scan(prefix):
@@ -89,5 +94,4 @@ def broken_broadcasts(client: Client, name: str, template: Template | None) -> I
             flaw = next(filter(None, (flaw_of_template(template, variant) for variant in variants)), None)
             run = BroadcastRun.of(id, setup.get_many(setup_keys(id))) if flaw else None
             if run is not None and (state := state_of(run)) not in (BroadcastState.DONE, BroadcastState.CANCELLED):
-                cancel = command("broadcast cancel", id)
-                yield f"broadcast {id} ({state}) will fail: {flaw}. Restore the template, or run: {cancel}"
+                yield f"broadcast {id} ({state}) would fail: {flaw}"

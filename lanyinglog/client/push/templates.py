@@ -65,12 +65,9 @@ class Templates:
             raise BadRequest(
                 f"languages has the texts of each, like {{'en': {{'title': 'Hi'}}}}, not {languages!r:.99}"
             )
-        changed = {check_language(tag): texts for tag, texts in (languages or {}).items()}
         while True:
             row = await self._row(name)
-            known = template.to_json() if (template := template_of(row)) else {}
-            merged = overridden(known, {"languages": changed, "vendor_ids": vendor_ids or {}})
-            template = Template.of(name, merged["languages"], default or known.get("default"), merged["vendor_ids"])
+            template = changed_template(name, template_of(row), languages, default, vendor_ids)
             await self._setup._announce("template_set", name)
             try:
                 await self._setup.put(
@@ -101,6 +98,20 @@ class Templates:
 
     async def _row(self, name: str) -> Row | None:
         return await self._setup.get(template_key(check_name(name, "a template's name")), linearizable=True)
+
+
+def changed_template(
+    name: str,
+    template: Template | None,
+    languages: Mapping[str, Mapping[str, Any] | None] | None,
+    default: str | None,
+    vendor_ids: Mapping[str, str | None] | None,
+) -> Template:
+    """Returns what `Templates.change` makes of ``template``. Raises `BadRequest`."""
+    known = template.to_json() if template else {}
+    changed = {check_language(tag): texts for tag, texts in (languages or {}).items()}
+    merged = overridden(known, {"languages": changed, "vendor_ids": vendor_ids or {}})
+    return Template.of(name, merged["languages"], default or known.get("default"), merged["vendor_ids"])
 
 
 def _warned(template: Template) -> Template:
