@@ -128,7 +128,7 @@ def test_a_watcher_gets_names_only_while_its_role_allows_them(school, server):
         assert first.count_only and first.changes == ([], [])
         school.backend.rooms.add(room, user, role="teacher")
         assert update_with(lambda one: not one.count_only).changes == ([user], [])
-        school.backend.rooms.add(room, user)
+        school.backend.rooms.add(room, user, role="")
         assert update_with(lambda one: one.count_only).count == 1
 
 

@@ -395,7 +395,8 @@ async def test_no_mistake_sends_to_all_users_or_at_another_time():
             ({"audience": "all", "all": True}, "needs an audience"),
             ({"audience": ""}, "an audience's name"),
             ({"audience": "*"}, "an audience's name"),
-            ({"all": True, "at": "2020-01-01"}, "is in the past"),
+            ({"all": True, "at": "2020-01-01T00:00Z"}, "is in the past"),
+            ({"all": True, "at": "2020-01-01"}, "has no zone"),
             ({"all": True, "at": 0}, "is in the past"),
             ({"all": True, "at": tomorrow + 366 * 86_400}, "more than 366 days ahead"),
             *(({"all": True, "at": at}, "at must be a date and time") for at in ("", "soon", True, tomorrow * 1_000)),
@@ -404,7 +405,7 @@ async def test_no_mistake_sends_to_all_users_or_at_another_time():
             assert status == 400 and flaw in answer["detail"], fields
         assert await one.client.broadcasts.list() == []
         assert (await one.port.ok("GET audiences/*?most=10", None, admin))["members"] == 1
-        for at in (tomorrow, time.strftime("%F %T", time.gmtime(tomorrow))):
+        for at in (tomorrow, time.strftime("%F %TZ", time.gmtime(tomorrow))):
             id = (await one.port.ok("POST broadcasts", {"title": "A", "all": True, "at": at}, admin))["id"]
             info = await one.port.ok(f"GET broadcasts/{id}", None, admin)
             assert (info["audience"], info["at"]) == ("*", tomorrow)

@@ -16,7 +16,6 @@ from lanyinglog.format.results import Stored
 from lanyinglog.format.rooms import MEMBERSHIPS_AT_ONCE_MAX, ROOM_BYTES_MAX, ROOMS_TABLE
 from lanyinglog.format.tables import PAGE_ROWS_MAX, Change
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
-from lanyinglog.gateway.push.local_log import LocalLog
 from lanyinglog.gateway.reads.freshness import MAIN_MIN_SEQ
 from lanyinglog.gateway.reads.starts import newest_seq
 from lanyinglog.gateway.routing.json_body import read_object
@@ -69,7 +68,7 @@ async def _add(request: Request) -> Response:
 
 async def _add_keeping_roles(request: Request, room: str, users: list[str], began: float) -> dict[str, Any]:
     """Adds those of ``users`` who are no members, and returns the fields of the response."""
-    table = LocalLog(request).table(ROOMS_TABLE)
+    table, timeout = (await request.context.client.get()).table(ROOMS_TABLE), request.values[TIMEOUT.name]
     # The rows that are written depend on who is a member, so the request itself must identify a retry.
     asked = [change for user in users for change in rooms.addition(room, user)]
     producer: Pooled | Once = Pooled()
@@ -79,16 +78,16 @@ async def _add_keeping_roles(request: Request, room: str, users: list[str], bega
     async def store(changes: Sequence[Change], conditions: Sequence[Condition]) -> Stored:
         if not changes:  # the response has a seq, and the log must learn the idempotency key
             key = rooms.membership_keys(room, users[0])[1]
-            row = await table.get(key)
+            row = await table.get(key, timeout=timeout)
             changes = rooms.addition(room, users[0], rooms.role_in(row.value) if row else "")
             conditions = [Condition.row(ROOMS_TABLE, key, row.seq if row else 0)]
         items = traced(changes, context_of(request.headers))
         relayed = [RelayedCondition(*condition) for condition in conditions]
-        write = Write(items, request.values[TIMEOUT.name], relayed, owner=request.owner, producer=producer)
+        write = Write(items, timeout, relayed, owner=request.owner, producer=producer)
         return await request.context.batches.store(write)
 
     with writing(request, asked, ()):
-        stored = await add_members(table, [(room, user, None) for user in users], store)
+        stored = await add_members(table, [(room, user, None) for user in users], store, timeout)
     count = stored.count or len(asked)  # the log may have forgotten the size of a repeated batch
     seqs = {"acknowledged": count, "first_seq": stored.first_seq, "last_seq": stored.first_seq + count - 1}
     seconds = round(time.monotonic() - began, 6)
