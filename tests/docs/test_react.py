@@ -202,7 +202,7 @@ def reload_during_a_send(school: School) -> None:
 
 def mute(school: School) -> None:
     school.network.go_offline()  # a new connection has the new role at once
-    school.client.rooms.add("7b", "ben")
+    school.client.rooms.add("7b", "ben", role="")
     school.ben.wait_for_text("ben is reconnecting")
     school.network.go_online()
     school.ben.send("muted")

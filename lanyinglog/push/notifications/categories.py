@@ -95,6 +95,10 @@ class Category:
             ignore_quiet,
         )
 
+    def quiet_for(self, own: QuietHours | None) -> tuple[QuietHours, ...]:
+        """The quiet hours that apply to this category for a user whose own quiet hours are ``own``."""
+        return () if self.ignore_quiet else tuple(filter(None, (self.quiet, own)))
+
     def changed(self, rules: Mapping[str, Any]) -> Self:
         """Returns this category with the given ``rules``, and its others. Raises `BadRequest`."""
         merged = self.to_json() | {"zone": None} | dict(rules)

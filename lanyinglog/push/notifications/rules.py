@@ -53,11 +53,11 @@ def zone_of(preferences: Preferences, category: Category | None) -> str:
 
 def quiet_hours(own: QuietHours | None, category: Category | None, *, is_broadcast: bool) -> tuple[QuietHours, ...]:
     """The quiet hours that hold a notification of ``category``, for a user whose own quiet hours are ``own``."""
-    if category is None:
-        return (own,) if own and is_broadcast else ()
-    if category.ignore_quiet:
-        return ()
-    return tuple(filter(None, (category.quiet, own)))
+    if category is not None:
+        return category.quiet_for(own)
+    if own is not None and is_broadcast:
+        return (own,)
+    return ()
 
 
 def objection_to(
