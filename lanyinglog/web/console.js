@@ -109,15 +109,17 @@ const MAY_BE_SENT = t`It may have been sent. Try again without changing it, and 
 const EARLIER_MAY_BE_SENT = t`An earlier attempt may have been sent: check that before you change it.`
 
 /**
- * Posts `body` under an idempotency key that is kept, also over a reload, until a reply says that it is stored. So the
- * node takes the same body for a repetition until then, and for a new one afterwards.
+ * Posts `body` under an idempotency key of its own. That is kept, also over a reload, until a reply says that a body is
+ * stored. So the node takes the same body for a repetition until then, and for a new one afterwards.
  */
 async function postOnce(path, body) {
-  const name = `unanswered ${path}`
+  const name = `unanswered keys ${path}`
   const isRetry = name in storage
-  storage[name] ??= crypto.getRandomValues(new Uint32Array(4)).join("-")
+  const keys = JSON.parse(storage[name] ?? "{}")
+  const key = (keys[JSON.stringify(body)] ??= crypto.getRandomValues(new Uint32Array(4)).join("-"))
+  storage[name] = JSON.stringify(keys)
   try {
-    const reply = await request(path, body, { "idempotency-key": storage[name] })
+    const reply = await request(path, body, { "idempotency-key": key })
     delete storage[name]
     return reply
   } catch (error) {
