@@ -99,15 +99,16 @@ def mark_read(client: Client, room: str, user: str, seq: int) -> None:
 
 
 def unread_counts(client: Client, room: str, user: str) -> Iterator[int]:
-    """Yields the number of unread messages among the first 1,000, now and whenever it may have changed."""
+    """Yields the number of unread messages, up to 100, now and whenever it may have changed."""
     key, chat = room_topic("{sub}.{room}", room, user), room_topic("room.{room}.chat", room)
     of_all, own = f"{chat}.>", f"{chat}.{topic_token(user)}.>"
     seq = client.newest_seq()
     with client.subscribe([room_topic("room.{room}.>", room), f"read.{key}"], start=seq + 1) as changes:
         while True:
             mark = client.table("read-marks").get(key, min_seq=seq)
-            counts = client.count_many(dict.fromkeys((own, of_all), int(mark.value) if mark else 0), limit=1_000)
-            yield max(0, counts[of_all] - counts[own])
+            last_read = int(mark.value) if mark else 0
+            own_count = client.count(own, after=last_read)
+            yield max(0, client.count(of_all, after=last_read, limit=own_count + 100) - own_count)
             seq = changes.next_batch()[-1].seq
 
 

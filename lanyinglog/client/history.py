@@ -18,7 +18,7 @@ from lanyinglog.client.network.link_quality import FRAME_BYTES
 from lanyinglog.client.requests.pipelined_reads import PipelinedReads
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Rewound
 from lanyinglog.format.batch import Message, decode_run
-from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_MAX, PAGE_MESSAGES_MAX, PageEnd, only_log
+from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_MAX, PAGE_MESSAGES_MAX, PageEnd, check_exact, only_log
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.positions import parse_positions
 from lanyinglog.format.routes import Routes
@@ -109,11 +109,13 @@ class HistoryReads:
             raise Rewound.of(seq - 1, int(error.hint or 0)) from None
 
     async def counts(
-        self, asked: Sequence[tuple[str | Sequence[str], int]], *, limit: int, log: str | None, timeout: float
+        self, asked: Sequence[tuple[str | Sequence[str], int]], *, limit: int | None, log: str | None, timeout: float
     ) -> list[int]:
         """The count of each filter after its seq. It makes as many requests as their number and their logs need."""
         queries = [(check_filters(filter), _checked("after", after, 0, SEQ_MAX)) for filter, after in asked]
-        _checked("limit", limit, 1, COUNT_MAX)
+        stop_at = COUNT_MAX
+        if limit is not None:
+            stop_at = _checked("limit", limit, 1, COUNT_MAX)
         warn_of_mqtt_wildcards([filter for filters, _ in queries for filter in filters])
 
         async def read(routes: Routes) -> list[int]:
@@ -124,10 +126,13 @@ class HistoryReads:
             for name, of_log in by_log.items():
                 step = COUNT_FILTERS_MAX // max(len(filters) for filters, _ in of_log)
                 for part in (tuple(of_log[at : at + step]) for at in range(0, len(of_log), step)):
-                    request = CountRequest(part, limit, log=name, bound=log is not None)
+                    request = CountRequest(part, stop_at, log=name, bound=log is not None)
                     counts = await self._reader(name).read(request, timeout)
                     assert not isinstance(counts, HistoryPage)
                     found.update(zip(part, counts, strict=True))
+            if limit is None:
+                for (filters, _), count in found.items():
+                    check_exact(filters, count)
             return [found[query] for query in queries]
 
         return await self._logs.routed(read, timeout=timeout, is_read=True)

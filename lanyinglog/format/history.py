@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import StrEnum
 
+from lanyinglog.errors import BadRequest
 from lanyinglog.format.routes import MAIN, AmbiguousLog, Routes, in_words
 
 PAGE_MESSAGES = 50
 PAGE_MESSAGES_MAX = 1_000
-COUNT_LIMIT = 100
+"""The default and the highest limit of a page."""
 COUNT_MAX = 100_000
-"""The default and the highest limit of a page, and of a count."""
+"""The highest limit of a count. A count without a limit asks for this one, and then calls `check_exact`."""
 COUNT_FILTERS_MAX = 100
 """Filters in one request for counts."""
 
@@ -27,6 +28,15 @@ class PageEnd(StrEnum):
     @property
     def may_have_more(self) -> bool:
         return self in (PageEnd.FULL, PageEnd.SEARCHING)
+
+
+def check_exact(filters: Sequence[str], count: int) -> None:
+    """Raises `BadRequest` if the ``count`` of ``filters``, whose caller gave no limit, has stopped at `COUNT_MAX`."""
+    if count >= COUNT_MAX:
+        raise BadRequest(
+            f"{', '.join(filters):.999} has {COUNT_MAX:,} messages or more, which is too many for an exact count: give"
+            " a limit, count after a later seq, or list the topics, which have their totals"
+        )
 
 
 def only_log(routes: Routes, filters: Sequence[str]) -> str:

@@ -15,6 +15,7 @@ from lanyinglog.cli.program import run
 from lanyinglog.client.network.link_quality import Link
 from lanyinglog.errors import BadRequest, BadTopic, Rewound
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
+from lanyinglog.format.history import COUNT_MAX
 from lanyinglog.format.lineage import Era
 
 
@@ -121,6 +122,21 @@ def test_a_node_without_a_leader_leaves_the_newest_page_to_another(three):
         writer.publish("a", b"2")
     with sync.connect([three.servers[1]], timeout=60) as reader:
         assert (len(reader.history("a").messages), reader.count("a")) == (2, 2)
+
+
+def test_a_count_is_exact_or_raises_unless_it_has_a_limit(client):
+    client.publish_many("a", [b"x"] * COUNT_MAX)
+    assert client.count("a", after=1) == COUNT_MAX - 1
+    assert [client.count("a", limit=limit) for limit in (100, COUNT_MAX)] == [100, COUNT_MAX]
+    with pytest.raises(BadRequest, match=r"^a has 100,000 messages or more"):
+        client.count_many({"none": 0, "a": 0})
+
+
+@pytest.mark.parametrize(("options", "count", "stopped"), [("", 250, False), ("--limit 100", 100, True)])
+def test_the_command_says_in_json_whether_a_count_has_stopped(cluster, client, capfd, options, count, stopped):
+    client.publish_many("a", [b"x"] * 250)
+    assert run(["count", "a", *options.split(), "--server", cluster.servers[0], "--format", "json"]) == 0
+    assert json.loads(capfd.readouterr().out) == {"filter": "a", "after": 0, "count": count, "stopped": stopped}
 
 
 def test_a_user_in_many_rooms_is_counted_in_several_requests(client):

@@ -30,9 +30,20 @@ async def test_one_request_counts_for_a_hundred_filters_in_several_logs():
     async with running("quotes") as at:
         at.put("a", "a", "a", "quotes.x", "quotes.x")
         query = "filter=a&filter=quotes.x&filter=a" + "&filter=none" * 97
-        assert await at.get(f"count?{query}&after=2,1,0{',0' * 97}&limit=2") == (200, {"counts": [1, 1, 2] + [0] * 97})
-        assert await at.get("count?filter=a&filter=quotes.x&after=1") == (200, {"counts": [2, 1]})
-        assert await at.get("count?log=quotes") == (200, {"counts": [2]})
+        limited = {"counts": [1, 1, 2] + [0] * 97, "stopped": [False, False, True] + [False] * 97}
+        assert await at.get(f"count?{query}&after=2,1,0{',0' * 97}&limit=2") == (200, limited)
+        exact = {"counts": [2, 1], "stopped": [False, False]}
+        assert await at.get("count?filter=a&filter=quotes.x&after=1") == (200, exact)
+        assert await at.get("count?log=quotes") == (200, {"counts": [2], "stopped": [False]})
+
+
+async def test_a_count_without_a_limit_is_exact_or_refused(monkeypatch):
+    async with running("quotes") as at:
+        at.put(*["a"] * 250)
+        assert await at.get("count?filter=a") == (200, {"counts": [250], "stopped": [False]})
+        monkeypatch.setattr("lanyinglog.format.history.COUNT_MAX", 250)
+        status, problem = await at.get("count?filter=none&filter=a")
+        assert status == 400 and problem["detail"].startswith("a has 250 messages or more")
 
 
 async def test_a_mistake_is_named():

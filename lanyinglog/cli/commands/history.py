@@ -10,7 +10,7 @@ from lanyinglog.cli.options import Command, Count, Seq
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import ConfigError
-from lanyinglog.format.history import COUNT_LIMIT, COUNT_MAX, PAGE_MESSAGES, PAGE_MESSAGES_MAX
+from lanyinglog.format.history import COUNT_MAX, PAGE_MESSAGES, PAGE_MESSAGES_MAX
 
 _ONE_LOG = log_option("Read this log or part, if a filter spans several.")
 _PATIENCE = 30.0, "Give up after this long without an answer."
@@ -55,18 +55,14 @@ def history(filters: tuple[str, ...], limit: int, before: str | None, client: Cl
     metavar="SEQ",
     help="Count the messages after this seq. Give it once, or once for each FILTER.",
 )
-@click.option(
-    "--limit",
-    type=Count(1, COUNT_MAX),
-    default=COUNT_LIMIT,
-    metavar="N",
-    show_default=True,
-    help="Stop each count at N.",
-)
+@click.option("--limit", type=Count(1, COUNT_MAX), metavar="N", help="Stop each count at N.")
 @_ONE_LOG
 @with_client(*_PATIENCE)
-def count(filters: tuple[str, ...], after: tuple[int, ...], limit: int, client: Client, form: str) -> None:
-    """Count the messages of each FILTER after a seq, such as those that a user has not read."""
+def count(filters: tuple[str, ...], after: tuple[int, ...], limit: int | None, client: Client, form: str) -> None:
+    """Count the messages of each FILTER after a seq, such as those that a user has not read.
+
+    Without --limit each count is exact, and the command fails from 100,000 messages on.
+    """
     if len(after) not in (0, 1, len(filters)):
         raise ConfigError(f"give --after once, or once for each of the {len(filters)} filters")
     if len(set(filters)) < len(filters):
@@ -74,7 +70,10 @@ def count(filters: tuple[str, ...], after: tuple[int, ...], limit: int, client: 
     escaped_names.check_topics(client, *filters)
     seqs = dict(zip(filters, (after or (0,)) * len(filters), strict=False))
     counts = client.count_many(seqs, limit=limit)
-    rows = [{"filter": filter, "after": seqs[filter], "count": counts[filter]} for filter in filters]
+    rows = [
+        {"filter": filter, "after": seqs[filter], "count": counts[filter], "stopped": counts[filter] == limit}
+        for filter in filters
+    ]
     output.print_rows(rows, ("filter", "after", "count"), form=form)
     if limit in counts.values() and output.is_table(form):
         output.note(f"counting stopped at {limit}: raise --limit to count further")

@@ -167,7 +167,7 @@ SCHEMAS: Mapping[str, Any] = {
         before=TEXT,
         trimmed=FLAG,
     ),
-    "Counts": object_of({"counts": array_of(COUNT)}),
+    "Counts": object_of({"counts": array_of(COUNT), "stopped": array_of(FLAG)}),
     "Events": {},  # some tools validate the raw text, and others the parsed events
     "Topics": object_of({"rows": array_of(_TOPIC), "more": FLAG}),
     "Status": object_of({"node": TEXT, "role": TEXT, "leader": _TEXT_OR_NONE, "last_seq": COUNT}),

@@ -12,7 +12,7 @@ import trio
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import decoded_size
-from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_LIMIT, COUNT_MAX, PageEnd, only_log
+from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_MAX, PageEnd, check_exact, only_log
 from lanyinglog.format.positions import LOG_PATTERN, format_positions, parse_positions
 from lanyinglog.gateway.http.responses import Response, as_json
 from lanyinglog.gateway.reads import read
@@ -62,7 +62,14 @@ COUNT = (
         {"type": "string", "pattern": f"^{_SEQS}$"},
         default=[0],
     ),
-    number("limit", "Each count stops here.", least=1, most=COUNT_MAX, default=COUNT_LIMIT, whole=True),
+    number(
+        "limit",
+        f"Each count stops here. Without it, counts are exact, and the status is 400 from {COUNT_MAX:,} messages on.",
+        least=1,
+        most=COUNT_MAX,
+        default=None,
+        whole=True,
+    ),
     LOG,
     MIN_SEQ,
     SEEN,
@@ -119,8 +126,10 @@ def _encode(page: HistoryReply, log: str, last_seq: int) -> list[Json]:
 
 
 async def count(request: Request) -> Response:
-    """Count the messages of each filter after a seq, such as those that a user has not read."""
-    filters, seqs = request.values["filter"], request.values["after"]
+    """Count the messages of each filter after a seq, such as those that a user has not read. For each, stopped says
+    whether it has reached the limit, so that there may be more.
+    """
+    filters, seqs, limit = request.values["filter"], request.values["after"], request.values["limit"]
     if len(seqs) not in (1, len(filters)):
         raise BadRequest(f"after has {len(seqs)} seqs for {len(filters)} filters: give one, or one for each")
     request.rights.check_subscribe(filters)
@@ -132,9 +141,13 @@ async def count(request: Request) -> Response:
         with ExitStack() as stack:
             [reader] = await readers_of(request, [log], stack)
             await wait_for_seen(request, reader)
-            asked = CountRequest(of_log, request.values["limit"], log=log, bound=True)
+            asked = CountRequest(of_log, limit or COUNT_MAX, log=log, bound=True)
             found.update(zip(of_log, (await history.count(asked, reader, request.rights)).counts, strict=True))
-    return as_json({"counts": [found[query] for query in queries]})
+    if limit is None:
+        for (patterns, _), counted in found.items():
+            check_exact(patterns, counted)
+    counts = [found[query] for query in queries]
+    return as_json({"counts": counts, "stopped": [counted == limit for counted in counts]})
 
 
 async def _log_of(request: Request, filters: Sequence[str]) -> str:
