@@ -69,6 +69,10 @@ async def _lanying_library(port: int, kind: str) -> AsyncIterator[Write]:
 
         async def write(key: str, seq: int | None) -> int:
             try:
+                if seq is None and kind == PUT:
+                    return (await table.put(key, PAYLOAD)).seq
+                if seq is None:
+                    return (await client.publish(key, PAYLOAD)).seq
                 if kind == PUT:
                     return (await table.put(key, PAYLOAD, if_seq=seq)).seq
                 return (await client.publish(key, PAYLOAD, if_last_seq=seq)).seq

@@ -304,26 +304,6 @@ def test_replacing_an_audience_by_nobody_is_warned_of(ways, way):
     assert "removed all 2 members" in ways.call(way, calls)
 
 
-@pytest.mark.parametrize(
-    ("call", "words", "left"),
-    [
-        ("table.update('tea', lambda row: lanyinglog.DELETE)", "", None),
-        ("table.update('tea', lambda row: None)", "returned None", None),
-        ("table.update('tea', lambda row: '4', headers=row_headers)", "", b"4"),
-        ("table.update('tea', lambda row: '4')", "drops a row's headers", b"4"),
-        ("client.transact('NAME', 'tea', lambda row, batch: table.put('rice', '4'))", "", b"5"),
-        ("client.transact('NAME', 'tea', lambda row, batch: table.put('tea', '4'))", "batch.put", b"4"),
-    ],
-)
-def test_an_update_that_loses_data_is_warned_of_once(ways, call, words, left):
-    table, call = ways.client.table(ways.name), call.replace("table.", "client.table('NAME').")
-    for expected in (words, ""):
-        table.put("tea", "5", headers={"unit": "kg"})
-        told = ways.call("python", {"python": call}, row_headers="{'unit': 'kg'}")
-        assert expected in told and bool(told) == bool(expected)
-        assert getattr(table.get("tea"), "value", None) == left
-
-
 @pytest.mark.parametrize(("limit", "words"), [("--max-messages 30", "delete about 7"), ("--max-age 1s", "1 second")])
 def test_a_limit_that_deletes_messages_needs_a_yes(ways, limit, words):
     ways.client.ask("log_create", name=ways.name, filters=[ways.name])

@@ -21,6 +21,7 @@ from lanyinglog.client.producer import joint
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.errors import BadRequest, BadTopic, Conflict, UnverifiableCondition
 from lanyinglog.format.conditions import decode_conditions
+from lanyinglog.format.content import JSON, TEXT
 from lanyinglog.format.lineage import Era
 
 # ruff: noqa: F811 - fixtures of another module
@@ -198,9 +199,13 @@ async def test_a_conflict_leaves_the_job_open_for_another_transaction(client, na
 @pytest.mark.anyio
 async def test_wrong_conditions_are_errors_before_anything_is_sent(client, name):
     before = await client.newest_seq()
-    for seq, error in (("17", TypeError), (True, TypeError), (1.0, TypeError), (-1, BadRequest)):
+    for seq, error in (("17", TypeError), (True, TypeError), (1.0, TypeError), (None, TypeError), (-1, BadRequest)):
         with pytest.raises(error, match="seq"):
             await client.table(name).put("tea", b"1", if_seq=seq)
+        with pytest.raises(error, match="seq"):
+            await client.table(name).delete("tea", if_seq=seq)
+        with pytest.raises(error, match="seq"):
+            await client.publish(name, b"1", if_last_seq=seq)
     with pytest.raises(TypeError, match="a list like"):
         await client.publish_batch([(name, b"1")], conditions=[(name, "tea", 1)])
     with pytest.raises(BadRequest, match="something to guard"):
@@ -227,11 +232,55 @@ async def test_updates_lose_no_increment_and_a_dropped_table_is_gone(client, nam
         for _ in range(20):
             tasks.start_soon(table.update, "count", plus_one)
     assert (await table.get("count")).value == b"20"
-    await table.update("count", lambda row: None)
+    await table.update("count", lambda row: lanyinglog.DELETE)
     async with client.batch() as batch:
         for number in range(2_100):
             batch.put(name, f"k{number}", b"1")
     assert await table.drop() == 2_100 and name not in [one.table for one in await client.tables()]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("before", "value", "named", "after"),
+    [
+        ({"unit": "kg"}, b"4", None, {"unit": "kg", "content-type": JSON}),
+        ({"unit": "kg"}, "4", None, {"unit": "kg", "content-type": TEXT}),
+        ({"content-type": "application/geo+json"}, [4], None, {"content-type": "application/geo+json"}),
+        ({"unit": "kg"}, [4], {"source": "ecb"}, {"source": "ecb", "content-type": JSON}),
+        ({"unit": "kg"}, b"4", {}, {}),
+    ],
+)
+async def test_an_update_keeps_the_headers_unless_it_names_others(client, name, before, value, named, after):
+    table = client.table(name)
+    await table.put("tea", [5], headers=before)
+    await table.update("tea", lambda row: value, headers=named)
+    assert (await table.get("tea")).headers == after
+
+
+@pytest.mark.anyio
+async def test_an_update_that_returns_none_or_puts_its_own_row_writes_nothing(client, name):
+    table = client.table(name)
+    ack = await table.put("tea", "5")
+    with pytest.raises(TypeError, match="has returned None"):
+        await table.update("tea", lambda row: None)
+    with pytest.raises(BadRequest, match="may not put its own row"):
+        await client.transact(name, "tea", lambda row, batch: table.put("tea", "4"))
+    assert (await table.get("tea")).seq == ack.seq
+
+
+def test_a_blocking_table_keeps_headers_and_refuses_what_is_ambiguous(cluster, name):
+    with lanyinglog.sync.connect(cluster.server, timeout=60) as client:
+        table = client.table(name)
+        table.put("tea", b"5", headers={"unit": "kg"})
+        table.update("tea", lambda row: b"4")
+        with pytest.raises(TypeError, match="has returned None"):
+            table.update("tea", lambda row: None)
+        with pytest.raises(TypeError, match="not None: pass 0"):
+            table.put("tea", b"3", if_seq=None)
+        with pytest.raises(BadRequest, match="may not put its own row"):
+            client.transact(name, "tea", lambda row, batch: table.put("tea", b"2"))
+        row = table.get("tea")
+        assert (row.value, row.headers) == (b"4", {"unit": "kg"})
 
 
 def test_threads_update_one_row_and_may_use_the_client_meanwhile(cluster, name):

@@ -42,4 +42,8 @@ async def _step(session: Session, client: lanyinglog.Client) -> None:
         required = {key: table_client.seq_of(rows, key)}
     write = table_client.Write(REGISTER, {key: session.lane}, required)
     with write.recorded(session):
-        write.first_seq = (await client.table(REGISTER).put(key, write.values[key], if_seq=required.get(key))).seq
+        if required:
+            ack = await client.table(REGISTER).put(key, write.values[key], if_seq=required[key])
+        else:
+            ack = await client.table(REGISTER).put(key, write.values[key])
+        write.first_seq = ack.seq

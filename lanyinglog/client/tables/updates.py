@@ -26,8 +26,7 @@ from typing import TypeVar
 
 import anyio
 
-from lanyinglog.client.warning_sink import warn
-from lanyinglog.errors import Conflict
+from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format.conditions import Condition, Requirement
 from lanyinglog.format.increments import Increment
 from lanyinglog.format.tables import Row
@@ -41,7 +40,7 @@ STREAK_MAX = 16
 """After this many writes in a row a client pauses too. Otherwise one further from the leader would never win."""
 
 T = TypeVar("T")
-_updated_row: ContextVar[tuple[str, str] | None] = ContextVar("updated_row", default=None)
+_enclosing_update: ContextVar[RowUpdate | None] = ContextVar("enclosing_update", default=None)
 
 
 class Deletion(Enum):
@@ -54,15 +53,15 @@ DELETE = Deletion.DELETE
 """What the function of `Table.update` returns to delete the row."""
 
 
-def warn_if_updating(table: str, key: str) -> None:
-    """Warns if a put of this row comes from the function of an update of the same row. Call it in the caller's own task
-    or thread.
+def check_not_updating(table: str, key: str) -> None:
+    """Raises `BadRequest` if a put of this row comes from the function of an update of the same row, because it would
+    bypass the update's condition. Call it in the caller's own task or thread.
     """
-    if _updated_row.get() == (table, key):
-        warn(
-            f"the function of an update or transact has put its own row of {table}. That is stored at once, and makes"
-            " the call start again: return the value from update, or use batch.put in transact",
-            once=True,
+    update = _enclosing_update.get()
+    if update is not None and update.is_running and update.row == (table, key):
+        raise BadRequest(
+            f"the function of an update or transact may not put its own row of {table}, which could overwrite another"
+            " writer's value: return the value from update, or use batch.put in transact"
         )
 
 
@@ -116,7 +115,9 @@ class RowUpdate:
         *,
         is_fixed: bool,
     ) -> None:
-        self._all_turns, self._row, self._get = all_turns, row, get
+        self._all_turns, self.row, self._get = all_turns, row, get
+        self.is_running = False
+        """False again after `running`, for a task that the caller's function has started and that outlives it."""
         self.timeout, self._is_fixed = timeout, is_fixed
         self._began = self._called_at = anyio.current_time()
         self._turns = RowTurns()  # until it joins the shared ones
@@ -140,17 +141,19 @@ class RowUpdate:
 
         Enter it where the caller's function runs. An update by that function takes no turn: it could deadlock.
         """
-        self._wants_turn = _updated_row.get() is None
-        token = _updated_row.set(self._row)
+        self._wants_turn = _enclosing_update.get() is None
+        self.is_running = True
+        token = _enclosing_update.set(self)
         try:
             yield
         finally:
+            self.is_running = False
             in_loop(self._leave)
-            _updated_row.reset(token)
+            _enclosing_update.reset(token)
 
     async def read(self) -> Row | None:
         if self._wants_turn:
-            self._wants_turn, self._turns = False, self._all_turns.setdefault(self._row, self._turns)
+            self._wants_turn, self._turns = False, self._all_turns.setdefault(self.row, self._turns)
             turn = self._turns.waiting[self] = anyio.Event()
             if len(self._turns.waiting) == 1:
                 turn.set()
@@ -190,4 +193,4 @@ class RowUpdate:
         if waiting:
             next(iter(waiting.values())).set()
         else:
-            del self._all_turns[self._row]
+            del self._all_turns[self.row]
