@@ -117,12 +117,14 @@ class TemporaryCluster:
                 job = await asyncio.wait_for(anext(jobs), timeout)
             except TimeoutError:
                 raise TimeoutError(f"the group {group} had no job within {timeout:g} s") from None
-            try:
-                await call_and_reply(call, client, allow, job)
-            except Exception as error:
-                job.fail(describe(error), delay=0)
-                raise
-            job.end_block(None)
+            with job:
+                try:
+                    await call_and_reply(call, client, allow, job)
+                    return
+                except Exception as error:  # `with job:` would swallow it
+                    job.fail(describe(error), delay=0)
+                    failure = error
+            raise failure
 
     def _wait_for_followers(self) -> None:
         """Returns when each running node has applied what any had at the time of the call."""

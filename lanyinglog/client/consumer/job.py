@@ -68,11 +68,14 @@ class Job:
 
     End it with `ack`, `release`, `fail` or `reject`. Or use ``with job:``, which acknowledges it on success and fails
     it on an exception. None of these waits for the leader, even if it is awaited; `Jobs.flush` does.
+
+    Only the outermost guard of a job, which is ``with job:``, a transaction or a handler, swallows the exception.
     """
 
     __slots__ = (
         "_batch",
         "_failures",
+        "_guards",
         "_has_raised",
         "_max_deliver",
         "_outcome",
@@ -130,6 +133,7 @@ class Job:
         self.lane = lane
         self.kept_at = 0.0
         self._failures = 0  # before this attempt
+        self._guards = 0  # its open blocks: `with job:` and transactions
         self._max_deliver = max_deliver
         self._batch: BatchOutcome | None = None
         self._outcome: AckKind | None = None  # known at once, whereas the worker's thread sets `ended`
@@ -226,6 +230,7 @@ class Job:
     def __enter__(self) -> Self:
         self._owner._enter_handler()  # this may be another thread than the one that has taken the job
         self.guarded = True  # the ack deadline is extended while the block runs
+        self._guards += 1
         if tracing.API in modules and self._span is None and not self.in_transaction:
             self._span_block = span_of([self])
             self._span_block.__enter__()
@@ -242,6 +247,7 @@ class Job:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
+        self._guards -= 1
         try:
             return self.end_block(error)
         finally:
@@ -257,8 +263,7 @@ class Job:
             return False
         cause = cause_of(error)
         if cause is Cause.FAILURE:
-            fail_with([self], error)
-            return is_contained(error)
+            return fail_block([self], error, is_outermost=not self._guards)
         if not self.ended:
             if cause is Cause.SIGNAL:
                 self.release()
@@ -280,6 +285,19 @@ def span_of(jobs: Sequence[Job]) -> Iterator[None]:
         finally:
             for job in without_span:
                 job._span = None
+
+
+def fail_block(jobs: Sequence[Job], error: BaseException, *, is_outermost: bool) -> bool:
+    """Fails ``jobs``, whose guard ``error`` has ended. Returns whether the guard swallows it.
+
+    An inner guard fails them too. Otherwise a handler that catches the exception would have them acknowledged without
+    the results of its transaction.
+    """
+    if not is_outermost:
+        count_failure(jobs, error)
+        return False
+    fail_with(jobs, error)
+    return is_contained(error)
 
 
 def fail_with(jobs: Sequence[Job], error: BaseException) -> None:
