@@ -19,3 +19,15 @@ def raise_again(failure: Exception) -> NoReturn:
     if isinstance(failure, LanyingError):
         raise copy_of(failure) from failure
     raise failure
+
+
+def stems_from(error: BaseException, failure: Exception | None) -> bool:
+    """Whether ``error`` is ``failure``, or arose from it as `raise_again` or a program's ``except`` clause raises."""
+    seen: set[int] = set()
+    link: BaseException | None = error
+    while link is not None and id(link) not in seen:
+        if link is failure:
+            return True
+        seen.add(id(link))
+        link = link.__cause__ or link.__context__
+    return False

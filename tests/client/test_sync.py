@@ -464,11 +464,11 @@ def test_a_call_that_the_loop_took_and_never_ran_ends_with_it(backend: str, monk
     assert ends, "it waits for ever"
 
 
-def test_an_exception_in_the_block_comes_out_as_it_is(cluster: Loopback, client: lanyinglog.sync.Client) -> None:
-    cluster.log.held = True
+def test_an_exception_in_the_block_comes_out_as_it_is(client: lanyinglog.sync.Client) -> None:
     with pytest.raises(ValueError, match="mine"), client, client.publisher() as sender, client.subscribe("t"):
         sender.send("t", b"x")
         raise ValueError("mine")
+    assert sender.acknowledged == 1
 
 
 def test_a_program_may_end_without_closing(cluster: Loopback) -> None:

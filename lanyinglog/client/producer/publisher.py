@@ -30,7 +30,7 @@ from lanyinglog.client.producer.batching import (
 )
 from lanyinglog.client.producer.flight import Result
 from lanyinglog.client.producer.sender import Sender
-from lanyinglog.client.shared_errors import raise_again
+from lanyinglog.client.shared_errors import raise_again, stems_from
 from lanyinglog.errors import BadRequest, LanyingError, NotSent, Outcome, OutcomeUnknown
 from lanyinglog.format.content import MessageKey, Payload
 from lanyinglog.format.results import Stored
@@ -45,11 +45,19 @@ def check_callback(name: str, function: C) -> C:
     return function
 
 
+def is_flushed_after(error: BaseException | None) -> bool:
+    """Whether a publisher's block that ends with ``error`` flushes. Only a cancellation and Ctrl-C don't."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(is_flushed_after, error.exceptions))
+    return error is None or isinstance(error, Exception | SystemExit | GeneratorExit)
+
+
 class Publisher(Source, AsyncWithOnly):
     """Sends messages in order (P5), batched and pipelined. Created by `Client.publisher`; use it in ``async with``.
 
-    Leaving the block waits for all outcomes and raises the first failure. A publisher stops at its first failure, so
-    the stored messages are a prefix of those sent. The remaining ones fail at once, and later calls raise the failure.
+    Leaving the block waits for all outcomes and raises the first failure, also after an exception or `sys.exit`. Only
+    a cancellation and Ctrl-C leave it at once. A publisher stops at its first failure, so the stored messages are a
+    prefix of those sent. The remaining ones fail at once, and later calls raise the failure.
     An exception in ``on_ack`` counts as a failure. The client's other publishers are unaffected.
 
     With several logs, each has its own batches and send buffer. Order and prefix then hold for each log.
@@ -76,6 +84,7 @@ class Publisher(Source, AsyncWithOnly):
         self._on_ack = check_callback("on_ack", on_ack)
         self._watching = anyio.CancelScope()
         self._ended = False  # closed, with all messages settled
+        self._was_closed = False  # by `aclose`
         self._failure: Exception | None = None
         self.refusal = NotSent("the publisher is not open: use it inside its `with`, or `async with`")
         self._settled = 0  # messages, acknowledged or failed
@@ -117,16 +126,31 @@ class Publisher(Source, AsyncWithOnly):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        must_flush = self._must_flush(error)
         try:
-            if error is None:
+            if must_flush:
                 await self.flush()
+        except anyio.get_cancelled_exc_class():
+            if error is None:
+                raise
+            return  # the cancellation would hide the error
         finally:
             await self.aclose()
-        if error is None:
+        if must_flush:
             self.raise_failure()  # messages sent during the flush were dropped
+
+    def _must_flush(self, error: BaseException | None) -> bool:
+        """Whether the end of a block that has raised ``error`` flushes, and raises the failure.
+
+        The program's exception stays if it has dropped the messages itself, or is dealing with that very failure.
+        """
+        if error is None:
+            return True
+        return is_flushed_after(error) and not self._was_closed and not stems_from(error, self._failure)
 
     async def aclose(self) -> None:
         """Closes without flushing. Outstanding messages fail, with an unknown outcome if they were already sent."""
+        self._was_closed = True
         self._end("the publisher was closed", self.refusal or NotSent("the publisher is closed: create another"))
 
     def _end(self, reason: str, refusal: Exception | None = None) -> None:
