@@ -230,6 +230,7 @@ class LogServers(Servers):
         self.link = main.link
         self.tracker = main.tracker
         self.watchers = main.watchers
+        self.write_marks = main.write_marks
         self.tasks = main.tasks
         self.is_closed = main.is_closed
         self._logs = logs

@@ -31,6 +31,7 @@ from lanyinglog.client.network.failures import ConnectionLost, refusal_by
 from lanyinglog.client.network.link_quality import FRAME_BYTES
 from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.subscription_pool import SubscriptionPool, SubscriptionSlot
+from lanyinglog.client.write_marks import WriteMark
 from lanyinglog.errors import (
     BadBatch,
     BadRequest,
@@ -98,9 +99,9 @@ class LogSubscription:
         self._closed = False
 
     # ------------------------------------------------------------------------------------------------- lifecycle
-    async def begin(self) -> None:
+    async def begin(self, mark: WriteMark | None = None) -> None:
         """Connects, and resolves ``new`` and ``last`` by asking the leader. On a lagging node, ``last`` could exclude
-        messages that the caller has just published.
+        messages that the caller has just published. ``new`` includes the client's writes since ``mark``.
         """
         cursor = self._cursor
         newest = 0
@@ -109,11 +110,20 @@ class LogSubscription:
             with keeping_timeouts():
                 newest = await self._newest(self._timeout)
             if cursor.start.origin is Origin.NEW:
-                cursor.start_after(newest)
+                cursor.start_after(await self._last_seq_before(mark, newest))
         while cursor.through is None:
             await self._advance()
         if self._until_last:
             cursor.until, cursor.ends_with_log = max(newest, cursor.last_seq), True
+
+    async def _last_seq_before(self, mark: WriteMark | None, newest: int) -> int:
+        if mark is None:
+            return newest
+        with anyio.move_on_after(self._timeout):
+            return await mark.last_seq_before(self._servers.log, newest)
+        raise Unavailable(
+            f"the client's own publishes got no answer within {self._timeout:g} s: {self._servers.nodes.explain()}"
+        )
 
     async def aclose(self) -> None:
         self._closed, self._check_routes = True, None  # that callback forms a cycle with the subscription

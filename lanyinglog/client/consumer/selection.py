@@ -37,6 +37,7 @@ class Selection:
         self.until = parse_until(until)
         self.until_last = until == "last" or self._before is not None
         self.is_bounded = until is not None
+        self.starts_at_new = self._start.origin is Origin.NEW
         self.is_fixed = self._start.origin in (Origin.FIRST, Origin.SEQ) and not self.until_last
         """Whether start and end are the same whenever a log is asked."""
         if log is not None and self._positions and log not in self._positions:

@@ -27,6 +27,7 @@ from lanyinglog.client.consumer.log_subscription import CLOSED, LogSubscription
 from lanyinglog.client.consumer.selection import Selection
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.misuse_errors import AsyncWithOnly
+from lanyinglog.client.write_marks import WriteMark
 from lanyinglog.errors import BadRequest, LanyingError, Rewound, Trimmed, UnknownLog, WrongLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.lineage import Era
@@ -67,6 +68,8 @@ class Subscription(AsyncWithOnly):
     Use it in an ``async with`` block; entering the block fixes the start position. Iterate over it for single messages,
     or over `batches` for lists, which is about 10 times faster. One task at a time may use it.
 
+    At ``new`` it also gets all that its own client has published since `Client.subscribe`, even before the block.
+
     If its filters span several logs, order holds within each log, and each list has messages of one log.
     """
 
@@ -78,6 +81,9 @@ class Subscription(AsyncWithOnly):
         self._selection = selection
         self._new_reader = reader
         self._timeout = timeout
+        self._mark: WriteMark | None = None  # until the start is fixed
+        if selection.starts_at_new:
+            self._mark = logs.main.write_marks.mark()
         self._sources: dict[str, _LogSource] = {}
         self._only: _LogSource | None = None  # the source that is read without a task
         self._fetching: dict[_LogSource, anyio.CancelScope] = {}
@@ -101,6 +107,8 @@ class Subscription(AsyncWithOnly):
         except BaseException:
             await self.aclose()
             raise
+        finally:
+            self._mark = None
         self._has_opened = True
         return self
 
@@ -114,7 +122,7 @@ class Subscription(AsyncWithOnly):
         sources = [self._add(cursor, routes) for cursor in self._selection.first_cursors(names)]
         if len(sources) == 1 and not gone:
             self._only = sources[0]
-            await self._only.reader.begin()
+            await self._only.reader.begin(self._mark)
             self._only.has_begun = True
             return
         await require_running(self._tasks)
@@ -385,7 +393,7 @@ class Subscription(AsyncWithOnly):
         result: list[Message] | LanyingError
         try:
             if not source.has_begun:
-                await source.reader.begin()
+                await source.reader.begin(self._mark)
                 source.has_begun, before = True, source.position
                 self._notify()
             result = await source.reader.next_batch()

@@ -26,6 +26,7 @@ from lanyinglog.client.network.pool import CallPool
 from lanyinglog.client.network.subscription_pool import SubscriptionPool
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.client.timing import Timing
+from lanyinglog.client.write_marks import WriteMarks
 from lanyinglog.errors import LanyingError, NotLeader, Outcome, Unavailable
 from lanyinglog.net.address import Address
 
@@ -61,6 +62,7 @@ class Servers(NodeDialler):
         self.tasks: TaskGroup | None = None
         """The task group of its client. Without it, no connection outlasts its call."""
         self.seen = SeenSeqs()
+        self.write_marks = WriteMarks()
         """The newest seqs that the client has seen in this log, which its reads must include (P11)."""
         self._reading_at: Address | None = None
         """The server that `open_for_reading` has last reached, and prefers the next time."""

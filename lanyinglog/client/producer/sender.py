@@ -32,11 +32,12 @@ from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.client.network.watcher import Watcher
 from lanyinglog.client.producer import uploads
 from lanyinglog.client.producer.batching import Batch, PublishCall
-from lanyinglog.client.producer.flight import InflightBatch
+from lanyinglog.client.producer.flight import FlightState, InflightBatch
 from lanyinglog.client.producer.malloc_tuning import keep_freed_memory
 from lanyinglog.client.producer.overlap import JointOverlap
 from lanyinglog.client.producer.pipeline import Pipeline
 from lanyinglog.client.producer.sequencer import JOINT_BATCHES_MIN, Advice
+from lanyinglog.client.write_marks import MarkedWrite
 from lanyinglog.errors import LanyingError, NotLeader, NotSent, Rewound, UnknownLog, WrongLog
 from lanyinglog.format.results import Stored
 from lanyinglog.tasks.racing import race
@@ -104,6 +105,7 @@ class Sender(Pipeline):
         self._recovered = anyio.Event()
         self._progress: _Progress = sibling._progress if sibling else _Progress()
         self._flights: dict[int, InflightBatch[Batch]] = {}  # by request id
+        self._marked: dict[InflightBatch[Batch], MarkedWrite] = {}  # the flights whose seqs a subscription needs
         self._large = _Slot()
         self._overlap = JointOverlap()
         self._uploads: uploads.PacedUploads  # of the connection
@@ -235,9 +237,25 @@ class Sender(Pipeline):
             sender.wake()
 
     def _notify_progress(self) -> None:
+        if self._marked:
+            self._end_marked()
         if (event := self._progress.event) is not None:
             event.set()
             self._progress.event = None
+
+    def _mark(self, flight: InflightBatch[Batch]) -> None:
+        """Tells the subscriptions that have not started yet of ``flight``, unless the log may have it already."""
+        if flight.tainted or flight in self._marked:
+            return
+        write = self._servers.write_marks.begin_write(self.log)
+        if write is not None:
+            self._marked[flight] = write
+
+    def _end_marked(self) -> None:
+        """Ends the wait for flights that are settled, or surely not stored so far. Sending one again marks it anew."""
+        for flight in list(self._marked):
+            if flight.state is FlightState.DONE or not flight.may_be_stored:
+                self._marked.pop(flight).end()
 
     def stop(self, failure: Exception, reason: str) -> None:
         """Fails all outstanding messages and ends `run`. Later calls to `add` raise ``failure``."""
@@ -399,6 +417,7 @@ class Sender(Pipeline):
             self._reply_due_since = now
         if flight.is_joint:
             self._overlap.sent(self._now(), encoding_since=now)
+        self._mark(flight)
         request = conn.new_request()
         self._flights[request] = flight
         return Publish(flight.encoded, self._servers.log), request
@@ -437,6 +456,8 @@ class Sender(Pipeline):
             self._servers.note_served(Need.LEADER)
             ack = Stored(message.first_seq, message.count, message.timestamp, message.duplicate, self.log)
             self._servers.seen.note(conn.welcome.lineage, message.first_seq + message.count - 1)
+            if flight in self._marked:
+                self._marked[flight].note_stored(message.first_seq)
             self._sequencer.acked(flight, ack)
             # After a lone call, the next is sent within its call (`send`). And a task that has awaited this reply
             # may queue its next message before the next batch is made.
