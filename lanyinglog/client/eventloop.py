@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 import anyio.lowlevel
 
+from lanyinglog.client import real_time
 from lanyinglog.client.threads.native import native_lock
 from lanyinglog.errors import NotSent
 
@@ -97,6 +98,23 @@ def _note_fork() -> None:
 
 
 after_fork(_note_fork)
+
+
+def run_in_real_time(function: Callable[[], Awaitable[None]], backend: str) -> None:
+    """Runs ``function`` in a new event loop, whose timeouts fire even if a test has frozen the time."""
+    if backend == "trio":
+        from lanyinglog.net import sockets
+
+        sockets.run_with_clock(function, real_time.monotonic)
+        return
+
+    async def with_real_clock() -> None:
+        loop = asyncio.get_running_loop()
+        if isinstance(loop, asyncio.BaseEventLoop):  # uvloop reads its clock in C
+            vars(loop)["time"] = real_time.monotonic
+        await function()
+
+    anyio.run(with_real_clock)
 
 
 def clock() -> Callable[[], float]:

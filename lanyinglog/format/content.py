@@ -26,6 +26,26 @@ Headers = Mapping[str, str]
 Parsed = TypeVar("Parsed")
 
 
+class JsonText(str):
+    """A payload that `serialized` has turned into JSON already."""
+
+    __slots__ = ()
+
+
+def serialized(value: Payload, noun: str = "payload") -> Payload:
+    """Runs the serializers of ``value`` now, in this thread. `encode_payload` makes of the result what it would have
+    made of ``value``. Raises `TypeError`.
+    """
+    if isinstance(value, (bytes, str)):
+        return value
+    if not isinstance(value, (dict, list, Mapping)) and not is_model(value):
+        return value  # a buffer, or a mistake that `encode_payload` reports
+    try:
+        return JsonText(_text_of(value))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise TypeError(f"{noun} can't be encoded as JSON: {error}") from None
+
+
 def encode_payload(value: Payload, headers: Headers | None, noun: str = "payload") -> tuple[bytes, Headers | None]:
     """``value`` as bytes, and ``headers`` with its content type unless they have one. Raises `TypeError`.
 
@@ -38,14 +58,18 @@ def encode_payload(value: Payload, headers: Headers | None, noun: str = "payload
     try:
         encoded = _text_of(value).encode()
     except (TypeError, ValueError, RecursionError) as error:
-        encoding = "UTF-8" if isinstance(value, str) else "JSON"
+        encoding = "UTF-8" if _is_text(value) else "JSON"
         raise TypeError(f"{noun} can't be encoded as {encoding}: {error}") from None
     if headers and not isinstance(headers, Mapping):
         return encoded, headers  # the caller reports it
     if headers and any(isinstance(name, str) and name.lower() == CONTENT_TYPE for name in headers):
         return encoded, headers
-    content_type = TEXT if isinstance(value, str) else JSON
+    content_type = TEXT if _is_text(value) else JSON
     return encoded, {**(headers or {}), CONTENT_TYPE: content_type}
+
+
+def _is_text(value: object) -> bool:
+    return isinstance(value, str) and type(value) is not JsonText
 
 
 def _text_of(value: object) -> str:

@@ -58,6 +58,25 @@ def clock() -> Callable[[], float]:
     return trio.lowlevel.current_clock().current_time
 
 
+class _FunctionClock(trio.abc.Clock):
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+
+    def start_clock(self) -> None:
+        """Does nothing, because the function is running already."""
+
+    def current_time(self) -> float:
+        return self._now()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - self._now()
+
+
+def run_with_clock(function: Callable[[], Awaitable[None]], now: Callable[[], float]) -> None:
+    """Runs ``function`` in a new event loop that reads the time from ``now``."""
+    trio.run(function, clock=_FunctionClock(now))
+
+
 def address_of(stream: trio.SocketStream | socket.socket) -> str:
     """The address of the other end, or nothing if that has gone."""
     plain = stream.socket if isinstance(stream, trio.SocketStream) else stream

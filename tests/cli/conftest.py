@@ -13,6 +13,7 @@ from support.ports import free_port
 
 from lanyinglog.cli import survey
 from lanyinglog.cli.commands import members
+from lanyinglog.client import real_time
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.failures import ConnectionLost, FailureKind
 from lanyinglog.net.address import Address
@@ -42,6 +43,7 @@ def refusals_take_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(Servers, "_note_failed_dial", note)
     monkeypatch.setattr(asyncio.BaseEventLoop, "time", lambda loop: time.monotonic() + skipped_s)
+    monkeypatch.setattr(real_time, "monotonic", lambda: time.monotonic() + skipped_s)
 
 
 @pytest.fixture

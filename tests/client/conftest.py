@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-import anyio
 import pytest
 from client.loopback import Loopback, loopback
 from support import virtual_time
 from support.client.memory_nodes import MemoryNodes
+
+from lanyinglog.client.threads import portal
 
 
 @pytest.fixture(params=["asyncio", "trio"])
@@ -35,7 +36,9 @@ def three() -> Iterator[Loopback]:
 @pytest.fixture
 def blocking_in_virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """The loop of the one blocking client that the test opens runs in virtual time."""
-    monkeypatch.setattr(anyio, "run", virtual_time.run)
+    monkeypatch.setattr(
+        portal, "run_in_real_time", lambda function, backend: virtual_time.run(function, backend=backend)
+    )
 
 
 @pytest.fixture

@@ -94,11 +94,7 @@ SYNC = {
     """
     with client.publisher(on_ack=lambda ack: client.topics()) as publisher:
         publisher.send("t", b"x")
-    """: "on_ack may not call its own client, which waits for on_ack: use another thread",
-    """
-    with client.publisher(on_ack=lambda ack: client.close()) as publisher:
-        publisher.send("t", b"x")
-    """: "on_ack may not call its own client, which waits for on_ack: use another thread",
+    """: "such as on_ack or a finalizer, may not wait for that client: use another thread",
 }
 SERVERS = {
     7420: "servers must be a string like '127.0.0.1:7420', or a list, not 7420",

@@ -21,12 +21,12 @@ Only the event loop takes batches. Adding raises once a source is refused, so ev
 from __future__ import annotations
 
 import math
-import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from itertools import groupby
 from operator import attrgetter
 
+from lanyinglog.client import real_time as time
 from lanyinglog.client.producer.acks import Pending
 from lanyinglog.client.producer.batching import (
     Batch,

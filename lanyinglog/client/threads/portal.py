@@ -6,11 +6,15 @@ primitives: the loop's signal-safe "call soon", and ``SimpleQueue.get``, which i
 
 Timeouts are kept by the loop, which can't do that while a callback blocks its thread. So a waiting caller probes the
 loop, and gives up once that has been silent for the call's timeout. A call that has not begun by then never will.
+
+The garbage collector ends a generator, or calls a ``__del__``, in whichever thread allocates next. So closing works in
+the loop's own thread too, where it is scheduled and not waited for.
 """
 
 from __future__ import annotations
 
 import atexit
+import logging
 import math
 import sys
 import warnings
@@ -28,7 +32,7 @@ from anyio import NoEventLoopError
 
 from lanyinglog.client import redirection, tracing
 from lanyinglog.client.arguments import check_timeout
-from lanyinglog.client.eventloop import after_fork, call_soon, notice_fork
+from lanyinglog.client.eventloop import after_fork, call_soon, notice_fork, run_in_real_time
 from lanyinglog.client.given_jobs import HANDLED
 from lanyinglog.client.threads.native import ResultQueue, result_queue, start_thread
 from lanyinglog.client.threads.runners import Callback, Runners
@@ -85,6 +89,8 @@ class LoopThread:
         self._start_loop(backend, manager or nullcontext())
 
     def _start_loop(self, backend: str, manager: AbstractAsyncContextManager[Any]) -> None:
+        if sys.is_finalizing():  # the thread would never run
+            raise NotSent("Python is exiting, so the client can't open: use it before the program ends")
         self._join = start_thread(partial(self._run, backend, manager), "lanyinglog-client")
         _open_loops.add(self)
         error = wait_for(self._stopped)
@@ -97,7 +103,7 @@ class LoopThread:
         failed to, and when it has ended.
         """
         try:
-            anyio.run(self._serve, manager, backend=backend)
+            run_in_real_time(partial(self._serve, manager), backend)
         except BaseException as error:
             self._stopped.put(error)
         else:
@@ -126,11 +132,34 @@ class LoopThread:
         """
         self.check_open()
         self._check_thread()
+        return self._wait(self._call_of(function, args, undo), timeout, must_run)
+
+    def _call_of(
+        self, function: Callable[..., Awaitable[T]], args: tuple[Any, ...], undo: Callable[[T], None] | None = None
+    ) -> _Call[T]:
         if tracing.API in sys.modules:
             function = tracing.in_callers_context(function)
         if redirection.blocked:
             function = redirection.for_calling_test(function)
-        return self._wait(_Call(function, args, undo), timeout, must_run)
+        return _Call(function, args, undo)
+
+    def finish(self, function: Callable[..., Awaitable[object]], *args: Any, timeout: Duration | None = None) -> None:
+        """Runs ``function``, which closes something, as `call` does with ``must_run``, but from any thread.
+
+        In the loop's own thread it returns at once, and an error is logged.
+        """
+        self.check_open()
+        if get_ident() == self._thread:
+            self._try_soon(self._runners.submit, partial(self._begin_unawaited, function, args))
+        else:
+            self._wait(self._call_of(function, args), timeout, must_run=True)
+
+    def _begin_unawaited(
+        self, function: Callable[..., Awaitable[object]], args: tuple[Any, ...]
+    ) -> Coroutine[Any, Any, None] | None:
+        if self._runners.have_ended:  # closing the client has closed everything
+            return None
+        return _log_failure(function, args)
 
     def call_without_task(self, begin: Begin[T], timeout: Duration | None = None) -> T:
         """Runs ``begin`` in the loop, and waits for its result. It costs a fraction of `call`, for work that the loop
@@ -194,7 +223,7 @@ class LoopThread:
 
         def check() -> None:
             nonlocal answered, waits
-            if self._is_gone:
+            if self._is_gone or sys.is_finalizing():
                 raise _LoopSilent("the client's thread has ended")
             if answered != self._probes_answered or (isinstance(call, _Call) and call.is_computing):
                 answered, waits = self._probes_answered, 0
@@ -227,8 +256,14 @@ class LoopThread:
             raise NotSent(self._end)
 
     def _check_thread(self) -> None:
-        """Warns if the call would block another event loop that runs in this thread."""
-        self._check_foreign()
+        """Raises `BadRequest` in the loop's own thread, where waiting would deadlock. Warns if the call would block
+        another event loop that runs in this thread.
+        """
+        if get_ident() == self._thread:
+            raise BadRequest(
+                "code in the client's own thread, such as on_ack or a finalizer, may not wait for that client: use"
+                " another thread"
+            )
         try:
             anyio.lowlevel.current_token()
         except NoEventLoopError:
@@ -236,11 +271,6 @@ class LoopThread:
         if "ipykernel" not in sys.modules:  # a notebook has nothing else to do meanwhile
             text = "the blocking client would block this event loop: use lanyinglog.connect() here"
             warnings.warn(text, RuntimeWarning, stacklevel=4)
-
-    def _check_foreign(self) -> None:
-        """Raises `BadRequest` in the loop's own thread, where waiting would deadlock."""
-        if get_ident() == self._thread:
-            raise BadRequest("on_ack may not call its own client, which waits for on_ack: use another thread")
 
     def make(self, function: Callable[[], T], timeout: Duration | None = None) -> T:
         """Runs the synchronous ``function`` in the loop, and waits for its result, like `call`."""
@@ -260,9 +290,11 @@ class LoopThread:
         """Exits the context, cancels all calls, and stops the thread. A blocked thread does that when it resumes."""
         notice_fork()
         if self._open:
-            self._check_foreign()
             self._open = False
             _open_loops.discard(self)
+            if get_ident() == self._thread:
+                self._try_soon(self._closing.set)
+                return
             try:
                 self._stopped = result_queue()  # this thread may not be the one that has started the loop
                 self._try_soon(self._closing.set)
@@ -333,6 +365,13 @@ class BorrowedLoop(LoopThread):
 
     def close(self) -> None:
         """Does nothing, because the loop and its client belong to the lender."""
+
+
+async def _log_failure(function: Callable[..., Awaitable[object]], args: tuple[Any, ...]) -> None:
+    try:
+        await function(*args)
+    except Exception:
+        logging.getLogger("lanyinglog").exception("closing has failed in the client's thread, where no caller waits")
 
 
 def _withdrawn(call: _Call[Any] | _TasklessCall[Any], why: str) -> LanyingError:

@@ -21,10 +21,11 @@ from lanyinglog.client.arguments import parse_servers
 from lanyinglog.client.eventloop import after_fork, notice_fork
 from lanyinglog.client.threads.portal import LoopThread
 from lanyinglog.client.threads.wrappers import BlockingWrapper
+from lanyinglog.errors import NotSent
 from lanyinglog.net.address import Address
 
 A = TypeVar("A")
-_ATTRIBUTES = ("_loop", "_wrapped")
+_ATTRIBUTES = ("_loop", "_wrapped", "_is_closed")
 _wrappers: WeakSet[ReopeningWrapper[Any]] = WeakSet()
 _inherited: list[object] = []
 """What the parent had opened. It is kept, because its finalizers would wait for a thread that does not exist."""
@@ -37,6 +38,8 @@ class ReopeningWrapper(BlockingWrapper[A]):
 
     _owns_loop = False
     """True for a client from `connect`. Other wrappers use the loop of such a client, or of a worker."""
+    _is_closed = False
+    """Whether `_close` was called. A fork or a test resets it, like what was opened."""
 
     def __init__(self, opener: Callable[[str | None], tuple[LoopThread, A]]) -> None:
         self._opener = opener
@@ -52,7 +55,7 @@ class ReopeningWrapper(BlockingWrapper[A]):
 
     def _opened(self, name: str) -> Any:
         notice_fork()
-        if self._opened_by_test is not None and stays_with(self._made_for, self._borrowed_loop()):
+        if self._opened_by_test is not None and self._stays_with_test():
             if not self._opened_by_test:
                 self._opened_by_test = vars(BlockingWrapper(*self._opener(None)))
             return self._opened_by_test[name]
@@ -60,9 +63,34 @@ class ReopeningWrapper(BlockingWrapper[A]):
             # Made now, so that it is gevent's if a forked worker has been patched. `setdefault` is atomic.
             with own.setdefault("_lock", threading.Lock()):
                 if name not in own:
-                    opened = BlockingWrapper(*self._opener(self._test_servers))
-                    own.update(vars(opened))
+                    self._open()
         return own[name]
+
+    def _open(self) -> None:
+        if self._is_closed:
+            raise NotSent("the client is closed")
+        opened = BlockingWrapper(*self._opener(self._test_servers))
+        vars(self).update(vars(opened))
+        if self._is_closed:  # by another thread, meanwhile
+            opened._loop.close()
+
+    def _stays_with_test(self) -> bool:
+        return self._opened_by_test is not None and stays_with(self._made_for, self._borrowed_loop())
+
+    def _close(self) -> None:
+        """Closes its loop, and opens none for that. It takes no lock, because a finalizer may call it."""
+        notice_fork()
+        if self._stays_with_test():
+            self._loop.close()
+            return
+        self._is_closed = True
+        loop = vars(self).get("_loop")
+        if loop is not None:
+            loop.close()
+
+    def _was_closed_unused(self) -> bool:
+        notice_fork()
+        return self._is_closed and "_loop" not in vars(self)
 
     def _borrowed_loop(self) -> LoopThread | None:
         """The loop of its client, in the test that has made this wrapper."""
@@ -104,7 +132,8 @@ def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[
     """
     global generation
     before = {wrapper: wrapper._detach() for wrapper in _wrappers}
-    replaced = {opened["_wrapped"]._tasks for wrapper, opened in before.items() if opened and wrapper._owns_loop}
+    clients = [opened.get("_wrapped") for wrapper, opened in before.items() if wrapper._owns_loop]
+    replaced = {client._tasks for client in clients if client is not None}
     for wrapper in before:
         wrapper._test_servers = servers
     generation += 1

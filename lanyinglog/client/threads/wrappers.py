@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 
 from lanyinglog.client.misuse_errors import AsyncWithOnly
+from lanyinglog.client.threads.callers_code import read_any, reader_for
 from lanyinglog.client.threads.portal import LoopThread
-from lanyinglog.text.values import Duration, is_data_frame
+from lanyinglog.text.values import Duration
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -35,26 +36,15 @@ class BlockingWrapper(Generic[A]):
         __await__ = __aenter__ = __aexit__ = __aiter__ = _explain
 
 
-def _read(argument: object, takes_many: bool) -> object:
-    """Returns ``argument``, as a list if it is a lazy iterable.
-
-    Such an iterable, like a QuerySet, is the caller's code, so it must run in the caller's thread.
-    """
-    if takes_many and isinstance(argument, Iterable):
-        is_kept = isinstance(argument, list | tuple | str | bytes | bytearray | Mapping) or is_data_frame(argument)
-        return argument if is_kept else list(argument)
-    return list(argument) if isinstance(argument, Iterator) else argument
-
-
 def blocking_method(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
     """Wraps an async ``method`` in one that blocks until its result is ready."""
-    # Only the annotation tells: a single payload, such as a model of pydantic, may be iterable too.
-    many = {name for name, kind in method.__annotations__.items() if "Iterable[" in str(kind)}
-    positions = {at for at, name in enumerate(method.__code__.co_varnames[1:]) if name in many}
+    readers = {name: reader_for(str(kind)) for name, kind in method.__annotations__.items()}
+    code = method.__code__
+    by_position = {at: readers[name] for at, name in enumerate(code.co_varnames[1 : code.co_argcount])}
 
     def call(self: BlockingWrapper[Any], /, *args: P.args, **named: P.kwargs) -> T:
-        read: Any = [_read(argument, at in positions) for at, argument in enumerate(args)]
-        named_read: Any = {name: _read(argument, name in many) for name, argument in named.items()}
+        read: Any = [by_position.get(at, read_any)(argument) for at, argument in enumerate(args)]
+        named_read: Any = {name: readers.get(name, read_any)(argument) for name, argument in named.items()}
         timeout = named_read.get("timeout", self._timeout)
         return self._loop.call(partial(method, self._wrapped, *read, **named_read), timeout=timeout)
 
