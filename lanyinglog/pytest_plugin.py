@@ -86,13 +86,11 @@ def _lanyinglog_session_clusters() -> Iterator[_SharedClusters]:
 def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[TemporaryCluster]:
     """A new cluster of one node for this test, unless a marker such as ``lanyinglog(nodes=3)`` says otherwise."""
     from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE, TLS_VARIABLES
-    from lanyinglog.cli.local.isolation import real_addresses
     from lanyinglog.cli.local.temporary import temporary_cluster
     from lanyinglog.client.threads.reopening import redirected
 
     global _has_redirected
     options = _options(request)
-    is_real = real_addresses(takes_all=options["redirect"] == "all")
     with ExitStack() as stack:
         if options["shared"]:
             clusters: _SharedClusters = request.getfixturevalue(f"_lanyinglog_{options['shared']}_clusters")
@@ -106,7 +104,7 @@ def lanyinglog_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.Monke
         monkeypatch.setenv(SERVER_VARIABLE, cluster.servers)
         if options["redirect"]:
             _has_redirected = True
-            stack.enter_context(redirected(cluster.servers, is_real))
+            stack.enter_context(redirected(cluster.servers))
         yield cluster
 
 

@@ -32,7 +32,6 @@ _THIS_MACHINE = ("localhost", "::1", "0.0.0.0")
 
 class _Redirection(NamedTuple):
     target: Sequence[Address]
-    applies_to: Callable[[Address], bool]
     replaced: Collection[TaskGroup]
 
 
@@ -54,7 +53,7 @@ blocked: dict[TaskGroup, str] = {}
 
 def servers_for(asked: Servers) -> Servers:
     """The servers that a client opens with: those that it has ``asked`` for, or a test's."""
-    if _active and any(map(_active[-1].applies_to, asked.nodes.given)):
+    if _active and _may_be_real(asked.nodes.given):
         return Servers(_active[-1].target, log=asked.log, timing=asked.timing)
     return asked
 
@@ -104,6 +103,10 @@ def canonical(address: Address) -> Address:
 
 def is_temporary(address: Address) -> bool:
     return canonical(address) in _temporary
+
+
+def _may_be_real(addresses: Collection[Address]) -> bool:
+    return not all(map(is_temporary, addresses))
 
 
 def keeps_its_cluster(tasks: TaskGroup) -> bool:
@@ -189,14 +192,12 @@ def for_calling_test(function: Callable[..., Awaitable[T]]) -> Callable[..., Awa
 
 
 @contextmanager
-def redirecting(
-    target: Sequence[Address], applies_to: Callable[[Address], bool], replaced: Collection[TaskGroup]
-) -> Iterator[None]:
-    """Until the block ends, a client that names an address which this ``applies_to`` opens with ``target``.
+def redirecting(target: Sequence[Address], replaced: Collection[TaskGroup]) -> Iterator[None]:
+    """Until the block ends, a client that names any address but a temporary cluster's opens with ``target``.
 
-    Such clients that are open already are blocked, and so are the ``replaced`` ones, whichever real cluster they name.
+    Such clients that are open already are blocked, and so are the ``replaced`` ones.
     """
-    _active.append(_Redirection(target, applies_to, replaced))
+    _active.append(_Redirection(target, replaced))
     try:
         with running_test():
             yield
@@ -224,7 +225,7 @@ def _why_blocked(tasks: TaskGroup, opened: _OpenedWith) -> str | None:
     if opened.is_redirected and _running_test is not None:
         return TEST_HAS_ENDED
     for redirection in _active:
-        if tasks in redirection.replaced or any(map(redirection.applies_to, opened.addresses)):
+        if tasks in redirection.replaced or _may_be_real(opened.addresses):
             return OPENED_EARLIER
     return None
 

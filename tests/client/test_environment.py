@@ -1,11 +1,9 @@
-"""Which cluster the variables choose, and which addresses a test must keep away from. Nothing here connects."""
+"""Which cluster the variables choose. Nothing here connects."""
 
 import pytest
 
 import lanyinglog
 from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE, TLS_VARIABLES
-from lanyinglog.cli.local.isolation import real_addresses
-from lanyinglog.net.address import Address
 
 
 @pytest.fixture(autouse=True)
@@ -37,13 +35,3 @@ def test_a_wrong_variable_is_named(monkeypatch, variables, cause):
         monkeypatch.setenv(name, value)
     with pytest.raises(lanyinglog.ConfigError, match=cause):
         lanyinglog.from_environment()
-
-
-@pytest.mark.parametrize(
-    ("host", "port", "is_real"),
-    [("127.0.0.1", 7420, True), ("localhost", 7420, True), ("LOG2", 9, True), ("log2", 7420, False)],
-)
-def test_the_default_address_and_those_of_the_variable_count_as_real(monkeypatch, host, port, is_real):
-    monkeypatch.setenv(SERVER_VARIABLE, "log1,log2:9")
-    assert real_addresses(takes_all=False)(Address(host, port)) == is_real
-    assert real_addresses(takes_all=True)(Address(host, port))

@@ -22,9 +22,9 @@ def temporary():
 
 
 @pytest.fixture
-def in_a_test(cluster, temporary):
-    """``cluster`` is the real one."""
-    return lambda: redirected(temporary.servers[0], lambda address: str(address) in cluster.servers)
+def in_a_test(temporary):
+    """The fixture ``cluster`` is then the real one."""
+    return lambda: redirected(temporary.servers[0])
 
 
 def connect_blocking(cluster, host="127.0.0.1"):
@@ -149,7 +149,7 @@ def test_each_part_of_a_blocking_client_moves_with_it(cluster, in_a_test, name):
 def test_a_redirected_clients_subscription_is_blocked_whatever_its_servers(cluster, temporary):
     with connect_blocking(cluster) as client, client.subscribe("t") as messages:
         client.publish("t", "real")
-        with redirected(temporary.servers[0], lambda address: False), pytest.raises(NotSent, match="before the test"):
+        with redirected(temporary.servers[0]), pytest.raises(NotSent, match="before the test"):
             next(messages)
         assert next(messages).text == "real"
 

@@ -144,8 +144,9 @@ def unnamed(monkeypatch):
     monkeypatch.delenv("LANYINGLOG_SERVER", raising=False)
     monkeypatch.delenv("LANYINGLOG_DIR", raising=False)
 
-def test_another_address_is_kept(unnamed, lanyinglog_cluster):
-    asyncio.run(publish(lanyinglog.connect(**SETTINGS), "meant.unnamed"))
+def test_an_address_that_no_variable_names_is_redirected(unnamed, lanyinglog_client):
+    asyncio.run(publish(lanyinglog.connect(**SETTINGS)))
+    assert lanyinglog_client.count("leaked") == 1
 
 @pytest.mark.lanyinglog(redirect="all")
 def test_all_but_test_clusters(unnamed, lanyinglog_client):
@@ -288,12 +289,7 @@ def test_tests_reach_the_cluster_of_the_variables_only_on_purpose(tmp_path, monk
         values = {"LANYINGLOG_SERVER": real.servers, "LANYINGLOG_DIR": str(real.directory)}
         monkeypatch.setenv(variable, values[variable])
         assert "10 passed" in run_pytest(tmp_path, tmp_path)
-        assert [stat.topic for stat in client.topics()] == [
-            "meant.afterwards",
-            "meant.later",
-            "meant.off",
-            "meant.unnamed",
-        ]
+        assert [stat.topic for stat in client.topics()] == ["meant.afterwards", "meant.later", "meant.off"]
 
 
 def test_modules_share_a_cluster_that_each_test_finds_empty(tmp_path):

@@ -1,40 +1,10 @@
-"""Separates a test from real clusters, and from the tests that have used its cluster before (docs/testing.md)."""
+"""Separates a test from the tests that have used its cluster before (docs/testing.md)."""
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable
-from contextlib import suppress
-from pathlib import Path
-
 from lanyinglog import sync
-from lanyinglog.cli.environment import DIR_VARIABLE, SERVER_VARIABLE
-from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.local.temporary import START_S_MAX, TemporaryCluster
-from lanyinglog.client.arguments import parse_servers
-from lanyinglog.client.redirection import canonical, is_temporary
-from lanyinglog.errors import LanyingError
 from lanyinglog.format.routes import MAIN
-from lanyinglog.net.address import CLIENT_LISTEN, Address
-
-
-def real_addresses(*, takes_all: bool) -> Callable[[Address], bool]:
-    """Returns a function that says whether a test must keep away from an address. Call it before the variables name the
-    test's cluster.
-    """
-    named = [CLIENT_LISTEN]
-    with suppress(LanyingError, KeyError):  # no client connects by a variable that is invalid or unset
-        named += parse_servers(os.environ[SERVER_VARIABLE])
-    with suppress(LanyingError, KeyError):
-        named += parse_servers(open_cluster(Path(os.environ[DIR_VARIABLE])).servers)
-    real = set(map(canonical, named))
-
-    def is_real(address: Address) -> bool:
-        if is_temporary(address):
-            return False
-        return takes_all or canonical(address) in real
-
-    return is_real
 
 
 def empty(cluster: TemporaryCluster) -> None:

@@ -125,10 +125,10 @@ def stays_with(target: Sequence[Address], borrowed_loop: LoopThread | None) -> b
 
 
 @contextmanager
-def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[None]:
+def redirected(servers: str) -> Iterator[None]:
     """Connects clients to a test's ``servers`` until the block ends.
 
-    Those are the blocking clients that exist now, and all that open with an address which this ``applies_to``.
+    Those are the blocking clients that exist now, and all that open with an address that is no temporary cluster's.
     """
     global generation
     before = {wrapper: wrapper._detach() for wrapper in _wrappers}
@@ -138,7 +138,7 @@ def redirected(servers: str, applies_to: Callable[[Address], bool]) -> Iterator[
         wrapper._test_servers = servers
     generation += 1
     try:
-        with redirection.redirecting(parse_servers(servers), applies_to, replaced):
+        with redirection.redirecting(parse_servers(servers), replaced):
             yield
     finally:
         for wrapper in set(_wrappers) - before.keys():
