@@ -6,8 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from lanyinglog.client.network.client_state import FAIL_FAST_S_MIN
 from lanyinglog.client.network.node_table import SERVERS_MAX
-from lanyinglog.client.warning_sink import warn
-from lanyinglog.errors import BadRequest, ConfigError
+from lanyinglog.errors import BadRequest, BadTopic, ConfigError
 from lanyinglog.net.address import CLIENT_PORT, Address, parse_address, parse_addresses
 from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.requests import DEFAULT_LOG
@@ -43,14 +42,20 @@ def check_timeout(timeout: Duration) -> float:
     return timeout
 
 
-def warn_of_mqtt_wildcards(filters: str | Sequence[str]) -> None:
-    """Warns of each filter that has an MQTT wildcard, `#` or `+`, as a level. The ``filters`` must be valid.
+def refuse_mqtt_wildcards(filters: str | Sequence[str]) -> None:
+    """Raises `BadTopic` for a filter that has an MQTT wildcard, `#` or `+`, as a level. The ``filters`` must be valid.
 
     A reader with such a filter would wait for ever, while retention takes its messages.
     """
     for filter in [filters] if isinstance(filters, str) else filters:
         if {"#", "+"} & set(filter.replace("/", ".").split(".")):
-            warn(f"{filter} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", once=True)
+            raise BadTopic(
+                f"{filter} would match only a topic of that very name: MQTT's a/+/# is a.*.> here. To read a topic that"
+                " has such a token, write * in its place"
+            )
+
+
+warn_of_mqtt_wildcards = refuse_mqtt_wildcards
 
 
 def check_fail_fast(after: Duration | None) -> float | None:

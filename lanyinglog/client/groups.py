@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from lanyinglog.client.arguments import warn_of_mqtt_wildcards
+from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import check_filters, nanoseconds
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import backoff_ms, check_options
@@ -29,7 +29,7 @@ def group_options(
         "backoff_ms": None if backoff is None else backoff_ms(backoff),
         **others,
     }
-    warn_of_mqtt_wildcards(filter or ())
+    refuse_mqtt_wildcards(filter or ())
     given = {name: value for name, value in options.items() if value is not None}
     check_options(given)
     return given

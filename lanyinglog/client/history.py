@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from anyio.abc import TaskGroup
 
-from lanyinglog.client.arguments import warn_of_mqtt_wildcards
+from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import check_filters
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.client_state import Need
@@ -94,7 +94,7 @@ class HistoryReads:
     ) -> HistoryPage:
         position = None if before is None else str(before)
         asked = HistoryRequest(check_filters(filter), _checked("limit", limit, 1, PAGE_MESSAGES_MAX), position)
-        warn_of_mqtt_wildcards(filter)
+        refuse_mqtt_wildcards(filter)
         [(seq, _), *_] = parse_positions("1" if position is None else position).values()
 
         async def read(routes: Routes) -> HistoryPage:
@@ -116,7 +116,7 @@ class HistoryReads:
         stop_at = COUNT_MAX
         if limit is not None:
             stop_at = _checked("limit", limit, 1, COUNT_MAX)
-        warn_of_mqtt_wildcards([filter for filters, _ in queries for filter in filters])
+        refuse_mqtt_wildcards([filter for filters, _ in queries for filter in filters])
 
         async def read(routes: Routes) -> list[int]:
             by_log: dict[str, list[CountQuery]] = defaultdict(list)

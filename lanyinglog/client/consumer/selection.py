@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
-from lanyinglog.client.arguments import warn_of_mqtt_wildcards
+from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import Cursor, check_filters, parse_before, parse_start, parse_until
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.lineage import Lineage
@@ -33,7 +33,7 @@ class Selection:
         self._has_positions = bool(self._positions)
         self._before = parse_before(until)
         self._filters = check_filters(filters)
-        warn_of_mqtt_wildcards(self._filters)
+        refuse_mqtt_wildcards(self._filters)
         self.until = parse_until(until)
         self.until_last = until == "last" or self._before is not None
         self.is_bounded = until is not None
