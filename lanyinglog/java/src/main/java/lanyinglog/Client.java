@@ -26,6 +26,9 @@ import org.jetbrains.annotations.Nullable;
  * not stop its call.
  */
 public final class Client implements AutoCloseable {
+    /** The highest limit that a node takes for a count. */
+    private static final int COUNT_MAX = 100_000;
+
     private final Transport transport;
     private final Publisher publisher;
     private final Streams streams;
@@ -70,7 +73,10 @@ public final class Client implements AutoCloseable {
         return new Batch(publisher);
     }
 
-    /** Yields each message that is stored after the subscription is {@link Subscription#ready}. */
+    /**
+     * Yields each message that this client publishes after this call, and each that is stored after the subscription is
+     * {@link Subscription#ready}. Until then, this client's publishes that match it wait, at most for their timeout.
+     */
     public Subscription subscribe(String filter, Consumer<Message> listener) {
         return subscribe(filter, "new", listener);
     }
@@ -90,7 +96,11 @@ public final class Client implements AutoCloseable {
         }
         boolean isPlace = !start.matches("new|first|-.*");
         String target = "/v1/stream?" + Names.filters(filters) + (isPlace ? "" : "&from=" + Names.inUrl(start));
-        return streams.open(target, start, isPlace ? start : null, new MessageFeed(checked(listener)));
+        Subscription stream = streams.open(target, start, isPlace ? start : null, new MessageFeed(checked(listener)));
+        if (start.equals("new")) {
+            transport.newStarts.add(filters, stream.started);
+        }
+        return stream;
     }
 
     /** The newest messages. */
@@ -106,18 +116,27 @@ public final class Client implements AutoCloseable {
         });
     }
 
-    /** Counts the messages after a seq, up to 100. */
+    /** Counts the messages after a seq exactly. From 100,000 messages on, it fails with {@code bad_request}. */
     public CompletableFuture<Integer> count(String filter, long after) {
-        return count(filter, after, 100);
+        return transport.async(deadlineMs -> {
+            int count = readCount(filter, after, COUNT_MAX, deadlineMs);
+            if (count == COUNT_MAX) {
+                throw new LanyingException("bad_request", filter + " has " + COUNT_MAX + " messages or more, which is "
+                    + "too many for an exact count: give a limit, or count after a later seq");
+            }
+            return count;
+        });
     }
 
-    /** Counts the messages after a seq, up to a limit. */
+    /** Counts the messages after a seq, up to a limit. A count that equals the limit has stopped there. */
     public CompletableFuture<Integer> count(String filter, long after, int limit) {
-        return transport.async(deadlineMs -> {
-            String query = "filter=" + Names.inUrl(filter) + "&after=" + after + "&limit=" + limit;
-            JsonObject counted = transport.getWithGiven("/v1/count?" + query, deadlineMs);
-            return counted.getAsJsonArray("counts").get(0).getAsInt();
-        });
+        return transport.async(deadlineMs -> readCount(filter, after, limit, deadlineMs));
+    }
+
+    private int readCount(String filter, long after, int limit, long deadlineMs) {
+        String query = "filter=" + Names.inUrl(filter) + "&after=" + after + "&limit=" + limit;
+        JsonObject counted = transport.getWithGiven("/v1/count?" + query, deadlineMs);
+        return counted.getAsJsonArray("counts").get(0).getAsInt();
     }
 
     /** Yields who is subscribed to these topics, at first and after each change. */

@@ -46,8 +46,10 @@ final class Publisher {
         final int notifications;
         final @Nullable String key;
         final long deadlineMs;
+        /** Completes when the subscriptions that must get its messages have started. */
+        final CompletableFuture<?> started;
 
-        Pending(Batch batch, @Nullable String key, long deadlineMs) {
+        Pending(Batch batch, @Nullable String key, long deadlineMs, CompletableFuture<?> started) {
             messages = withoutBrackets(batch.messages);
             conditions = withoutBrackets(batch.conditions);
             mayBeRefused = conditions.length > 0 || batch.increments > 0;
@@ -55,6 +57,7 @@ final class Publisher {
             notifications = batch.notifications;
             this.key = key == null ? null : Names.inHeader(key);
             this.deadlineMs = deadlineMs;
+            this.started = started;
         }
 
         static byte[] withoutBrackets(JsonArray array) {
@@ -67,7 +70,7 @@ final class Publisher {
         }
 
         boolean canMerge() {
-            return key == null && !mayBeRefused && deadlineMs > Threads.nowMs();
+            return key == null && !mayBeRefused && started.isDone() && deadlineMs > Threads.nowMs();
         }
     }
 
@@ -78,7 +81,7 @@ final class Publisher {
 
     CompletableFuture<Ack> add(Batch batch, @Nullable String key) {
         try {
-            return enqueue(new Pending(batch, key, transport.deadlineMs()));
+            return enqueue(new Pending(batch, key, transport.deadlineMs(), transport.newStarts.of(batch.messages)));
         } catch (LanyingException error) {
             CompletableFuture<Ack> failed = new CompletableFuture<>();
             failed.completeExceptionally(error);
@@ -160,9 +163,10 @@ final class Publisher {
 
     /** Completes the calls, or else returns why they are not stored. */
     private @Nullable LanyingException store(List<Pending> calls) {
-        long beganMs = Threads.nowMs();
         Pending last = calls.get(calls.size() - 1);
         try {
+            transport.newStarts.await(last.started, last.deadlineMs); // a call that has to wait is not merged
+            long beganMs = Threads.nowMs();
             Buffer body = new Buffer().writeUtf8("{\"messages\":[");
             calls.forEach(call -> body.write(call.messages).writeUtf8(call == last ? "]" : ","));
             Operation keyed = new Operation("POST", "/v1/messages", last.deadlineMs);

@@ -25,6 +25,8 @@ public final class Subscription implements AutoCloseable {
     /** After a connection that has lasted this long, the backoff starts anew. */
     private static final long STABLE_MS = 2_000;
 
+    /** Completes when the start is fixed, or the stream has ended. No code of the application runs on it. */
+    final CompletableFuture<@Nullable Void> started = new CompletableFuture<>();
     private final Streams streams;
     private final Transport transport;
     private final String target;
@@ -96,7 +98,11 @@ public final class Subscription implements AutoCloseable {
 
     void run() {
         try {
-            reconnectUntilClosed();
+            try {
+                reconnectUntilClosed();
+            } finally {
+                started.complete(null);
+            }
             ready.completeExceptionally(new LanyingException("closed", "the stream was closed before it was ready"));
             ended.complete(null);
         } catch (Throwable error) {
@@ -195,6 +201,9 @@ public final class Subscription implements AutoCloseable {
     private void take(Event event, Scope scope) {
         if (event.name.equals("forbidden")) {
             throw new LanyingException("forbidden", Json.text(event.json, "message"));
+        }
+        if (event.id != null) {
+            started.complete(null); // before the listener, which may wait for a publish
         }
         LanyingException end = event.json == null ? null : feed.endsWith(event.name, event.json);
         if (event.json == null || end != null) {

@@ -45,6 +45,7 @@ final class Transport {
     final long timeoutMs;
     final Executor completers = Threads.completers();
     final Shutdown shutdown = new Shutdown();
+    final NewStarts newStarts = new NewStarts(this);
     /** Called when the client leaves a server that has gone silent. */
     volatile Runnable onSilence = () -> { };
     private final Servers servers;

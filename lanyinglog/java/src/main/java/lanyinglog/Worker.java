@@ -179,6 +179,7 @@ public final class Worker implements AutoCloseable {
         if (operation.body.length > Writes.JSON_BYTES_MAX) {
             throw new LanyingException("bad_batch", "the job's results have more than 2 MiB as JSON");
         }
+        transport.newStarts.await(transport.newStarts.of(result.messages), operation.deadlineMs);
         return transport.call(operation);
     }
 

@@ -98,7 +98,7 @@ public abstract class Writes<T> {
 
     /** Requires that no message matches the filter after {@link Page#next} or {@link Subscription#place}. */
     public T requireNothingAfter(String filter, String place) {
-        return append(conditions, "filter", filter, "after", place);
+        return append(conditions, "filter", filter, "after", Objects.requireNonNull(place, "place"));
     }
 
     private T append(JsonArray list, @Nullable Object... pairs) {

@@ -81,6 +81,19 @@ public class ClusterIT extends Fixture {
     }
 
     @Test
+    public void aSubscriptionGetsWhatItsClientPublishesAfterTheCall() throws Exception {
+        for (int round = 0; round < 20; round++) {
+            String topic = "java." + unique + "." + round;
+            try (Subscription stream = shop.subscribe(topic, message -> seen.add(message.text()))) {
+                shop.publish(topic, "first");
+                stream.ready().get();
+                shop.publish(topic, "second");
+                assertEquals("first second", seen.take() + " " + seen.take());
+            }
+        }
+    }
+
+    @Test
     public void tablesAreReadWatchedAndGuarded() throws Exception {
         String name = "java.t" + unique;
         Table table = shop.table(name);

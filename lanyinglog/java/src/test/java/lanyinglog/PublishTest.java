@@ -186,6 +186,21 @@ public class PublishTest extends Fixture {
     }
 
     @Test
+    public void aCountWithoutALimitIsExactOrFails() throws Exception {
+        CompletableFuture<Integer> exact = client.count("t", 0);
+        assertTrue(node.next().answer(200, "{'counts': [250]}").line.endsWith("&limit=100000"));
+        assertEquals(250, (int) exact.get());
+        node.script = asked -> asked.answer(200, "{'counts': [100000]}");
+        assertFails("bad_request", true, client.count("t", 0));
+        assertEquals(100_000, (int) client.count("t", 0, 100_000).get());
+    }
+
+    @Test
+    public void aConditionNeedsItsPlace() {
+        assertThrows(NullPointerException.class, () -> client.batch().requireNothingAfter("t", null));
+    }
+
+    @Test
     public void aCallThatReachedNoServerFailsDefinitely() throws Exception {
         try (Socket reserved = new Socket()) {
             reserved.bind(new InetSocketAddress("127.0.0.1", 0));

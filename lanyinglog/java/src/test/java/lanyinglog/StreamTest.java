@@ -115,6 +115,33 @@ public class StreamTest extends Fixture {
     }
 
     @Test
+    public void aPublishWaitsForTheStartOfAnEarlierSubscriptionToItsTopic() throws Exception {
+        client.subscribe("chat.*", message -> { });
+        ScriptedNode.Asked stream = node.next();
+        client.publish("orders.eu", "other");
+        CompletableFuture<Ack> own = client.publish("chat.anna", "own");
+        assertEquals("[other]", node.next().store(7).payloads().toString());
+        assertNull(node.requests.poll(200, TimeUnit.MILLISECONDS));
+        stream.events("id: 7@e\n\n");
+        node.next().store(8);
+        assertEquals(8, own.get().seq());
+    }
+
+    @Test
+    public void aSubscriptionThatCannotStartHoldsAPublishOnlyUntilItsTimeoutOrItsOwnEnd() throws Exception {
+        Client hasty = closing(node.builder().timeout(200, TimeUnit.MILLISECONDS).build());
+        subscribe(hasty);
+        node.next();
+        assertFails("not_sent", true, hasty.publish("t", "late"));
+
+        subscribe(client);
+        CompletableFuture<Ack> own = client.publish("t", "own");
+        node.next().refuse(403, "forbidden");
+        assertEquals("[own]", node.next().store(1).payloads().toString());
+        own.get();
+    }
+
+    @Test
     public void aWrongStartOrNoListenerIsRefusedAtOnce() {
         assertThrows(IllegalArgumentException.class, () -> client.subscribe("t", null, message -> { }));
         assertThrows(IllegalArgumentException.class, () -> client.subscribe("t", "last", message -> { }));
