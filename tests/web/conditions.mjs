@@ -4,7 +4,7 @@ import { once } from "node:events"
 import { Socket } from "node:net"
 
 const [module, name, server] = process.argv.slice(2)
-const { connect, parts, Conflict, UnverifiableCondition } = await import(module)
+const { connect, parts, Conflict, DELETE, UnverifiableCondition } = await import(module)
 const [, FrameReader] = parts
 const [PUBLISH, TRANSACT] = [2, 12]
 const client = await connect(server, { timeout: 60, onRewind() {} })
@@ -271,7 +271,7 @@ const cases = {
     const impossible = (_, batch) => (attempts++, batch.add(name, "never"), batch.requireRow(name, "absent", 1))
     await assert.rejects(client.transact(name, "tea", impossible), Conflict)
     assert.equal(attempts, 27)
-    await table.update("tea", async (row) => (row.json() || (await table.update("tea", () => "1")), null))
+    await table.update("tea", async (row) => (row.json() || (await table.update("tea", () => "1")), DELETE))
 
     const plusOne = async (row) => `${1 + Number(row?.text ?? 0)}`
     await Promise.all(Array.from({ length: 20 }, () => table.update("count", plusOne)))
@@ -284,7 +284,7 @@ const cases = {
     }
     await assert.rejects(table.update("count", loseLate), Conflict)
     assert.equal((await table.get("count")).text, "20")
-    await table.update("count", () => null)
+    await table.update("count", () => DELETE)
 
     // Each update takes 25 s by the clock, so the queue outlasts the client's timeout. Each loses its first attempt.
     const slowly = (isFirst = true) => async () => {

@@ -25,7 +25,7 @@ assert.equal((await client.subscribe("past.a", { start: empty.next }).next()).va
 
 const many = { ...Object.fromEntries(lines.map((line) => [`past.${line}`, 0])), "older.a": 119, "past.a": 0 }
 const counts = await client.countMany(many)
-assert.deepEqual([Object.keys(counts).length, counts["past.7"], counts["older.a"], counts["past.a"]], [122, 0, 2, 100])
+assert.deepEqual([Object.keys(counts).length, counts["past.7"], counts["older.a"], counts["past.a"]], [122, 0, 2, 121])
 
 const fresh = await connect(servers, { timeout: 100 })
 for (const reader of [fresh, client])

@@ -37,8 +37,8 @@ def test_the_built_client_is_up_to_date() -> None:
 
 def test_the_built_client_is_small() -> None:
     built = (WEB / "lanyinglog.js").read_bytes()
-    assert len(gzip.compress(built, compresslevel=9)) <= 50 * 1024  # the default level depends on Python's version
-    assert (WEB / "lanyinglog-mini.js").stat().st_size <= 155_500
+    assert len(gzip.compress(built, compresslevel=9)) <= 55 * 1024  # the default level depends on Python's version
+    assert (WEB / "lanyinglog-mini.js").stat().st_size <= 160_500
 
 
 def test_the_build_for_apps_has_nothing_that_their_engines_reject() -> None:

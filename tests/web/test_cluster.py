@@ -124,6 +124,28 @@ def test_one_bad_job_of_a_batch_is_reported_and_comes_back_with_its_origin(clust
     assert output == "done\n"
 
 
+RIGHT_OR_ERROR_CASES = {
+    "options": "every call refuses an unknown option",
+    "lists": "a text is no list",
+    "times": "a time to send at needs a zone",
+    "json": "a value that JSON can't hold is refused at any depth",
+    "update": "an update keeps the headers, and only DELETE deletes",
+    "roles": "a member who is added again keeps her role",
+    "count": "a count without a limit is exact, or throws",
+    "guards": "only the outermost guard of a job swallows an exception",
+    "close": "closing rejects a queued publish",
+    "starts": "a subscription at new gets what its client publishes after the call",
+    "storage": "a read throws the error of an asynchronous storage",
+}
+
+
+@needs_node
+@pytest.mark.parametrize("case", RIGHT_OR_ERROR_CASES, ids=RIGHT_OR_ERROR_CASES.values())
+def test_a_call_does_what_it_says_or_throws(cluster: Cluster, case: str) -> None:
+    output, _ = start("right_or_error.mjs", case, cluster.server).communicate(timeout=120)
+    assert output == "done\n"
+
+
 CONDITION_CASES = {
     "neighbours": "a conflict keeps the producer's id, and fails or doubles no call beside it",
     "retries": "a retry gets the first verdict",

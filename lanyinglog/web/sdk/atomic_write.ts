@@ -1,11 +1,11 @@
 /** Collects the messages, changes and conditions of a batch or a transaction while the program's function runs. */
 import { type Draft, type MessageOptions, type Payload, draftOf } from "./batch.js"
 import { type Condition, checkCondition, incrementOf } from "./conditions.js"
-import { badRequest } from "./errors.js"
+import { badRequest, checkOptions } from "./errors.js"
 import type { Job } from "./consumer/job.js"
 import { type NotifyOptions, notification } from "./push/notification.js"
 import { type ReplyOptions, replyDraft } from "./replies.js"
-import { type RoleOptions, type Users, membershipDrafts } from "./rooms.js"
+import { type RoleOptions, type Rooms, type Users, membershipDrafts } from "./rooms.js"
 import { type PutOptions, changeDraft } from "./rows.js"
 
 interface AtomicWrite {
@@ -17,7 +17,7 @@ interface AtomicWrite {
   increment(table: string, key: string, by?: number | bigint, options?: { min?: number | bigint }): void
   delete(table: string, key: string): void
   notify(user: string, title: string, options?: NotifyOptions): void
-  /** Adds what `rooms.add` does, as two messages for each user. */
+  /** Adds what `rooms.add` does, as two messages for each user. Without a role, it adds none for a member. */
   addToRoom(room: string, users: Users, options?: RoleOptions): void
   /** Adds what `rooms.remove` does, as two messages for each user. They get no later message of this batch. */
   removeFromRoom(room: string, users: Users): void
@@ -38,7 +38,11 @@ export interface Transaction extends AtomicWrite {
 }
 
 /** Calls `make`, and returns what it has added. To add more afterwards throws, because it would be lost. */
-export async function collect(make: (write: Batch & Transaction) => unknown): Promise<[Draft[], Condition[]]> {
+export async function collect(
+  make: (write: Batch & Transaction) => unknown,
+  rooms: Rooms,
+  timeout?: number,
+): Promise<[Draft[], Condition[]]> {
   const drafts: Draft[] = []
   const conditions: Condition[] = []
   let isOpen = true
@@ -52,22 +56,28 @@ export async function collect(make: (write: Batch & Transaction) => unknown): Pr
       add,
       publish: add,
       reply: (...reply) => append(drafts, replyDraft(...reply)),
-      put: (table, key, value, options) => append(drafts, changeDraft({ ...options, table, key, value })),
+      put: (table, key, value, options) =>
+        append(drafts, changeDraft({ ...checkOptions(options, "headers"), table, key, value })),
       increment: (...given) => {
         const [draft, increment] = incrementOf(...given)
         append(drafts, draft)
         append<Condition>(conditions, increment)
       },
-      delete: (table, key, options?: object) => append(drafts, changeDraft({ ...options, table, key, delete: true })),
+      delete: (table, key, options?: object) =>
+        append(drafts, changeDraft({ ...checkOptions(options), table, key, delete: true })),
       notify: (...message) => add(...notification(...message)),
       addToRoom: (room, users, options = {}) =>
         membershipDrafts(room, users, options).forEach((draft) => append(drafts, draft)),
-      removeFromRoom: (room, users) => membershipDrafts(room, users).forEach((draft) => append(drafts, draft)),
+      removeFromRoom: (room, users, options?: object) => {
+        checkOptions(options)
+        for (const draft of membershipDrafts(room, users)) append(drafts, draft)
+      },
       requireRow: (table, key, seq) => append(conditions, checkCondition({ table, key, seq })),
       requireLastSeq: (filter, seq) => append(conditions, checkCondition({ filter, seq })),
     })
   } finally {
     isOpen = false
   }
+  if (drafts.some((draft) => draft._unlessRow)) return [await rooms._keepRoles(drafts, timeout), conditions]
   return [drafts, conditions]
 }

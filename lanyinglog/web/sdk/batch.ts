@@ -1,7 +1,8 @@
 /** Encodes and decodes messages, runs and batches (docs/protocol.md, "A batch"). */
 import { crc32c, join, pack, toBytes, toText, unpack, viewOf } from "./codec.js"
-import { LanyingError, badRequest, damaged, described, refuseConditions } from "./errors.js"
+import { LanyingError, badRequest, checkOptions, damaged, described } from "./errors.js"
 import { unlz4, unzstd } from "./decompress.js"
+import { isRecord, toJson } from "./json.js"
 import { toLenientText } from "./platform/platform.js"
 
 export const BATCH_HEAD_BYTES = 36
@@ -17,6 +18,7 @@ const HEADERS_MAX = 4096
 
 const BATCH_BYTES_MAX = 1 << 20
 const TEXT = "text/plain; charset=utf-8"
+const JSON_TYPE = "application/json"
 
 /** Bytes, text, or an object or array, which is stored as JSON. Text and JSON get a `content-type` header. */
 export type Payload = string | Uint8Array | object
@@ -68,6 +70,8 @@ export interface Draft {
   headers: Uint8Array | null
   /** The headers that are stored if the batch has no room for the content type of text. */
   untyped?: Uint8Array | null
+  /** For a membership without a role: the key of the row whose presence makes this message needless. */
+  _unlessRow?: string
   /** An upper bound on its encoded size. */
   bytes: number
 }
@@ -81,15 +85,19 @@ const bytesOf = (value: unknown): Uint8Array => {
 const TEXT_HEADERS = pack({ "content-type": TEXT })
 const leastHeaders = ({ headers, untyped = headers }: Draft) => untyped
 
+/** Returns `headers`, or none for null. Throws for a `Map` and the like, whose entries would be lost. */
+export function checkHeaders(headers?: Headers | null): Headers {
+  if (headers == null || isRecord(headers)) return headers ?? {}
+  throw badRequest('headers are a plain object, such as { tenant: "acme" }')
+}
+
 /** Validates one message. Topic syntax is checked by the node. */
 export function draftOf(topic: string, payload: Payload, options: MessageOptions = {}): Draft {
-  refuseConditions(options)
-  const { key, headers } = options
-  // A Map, a Date or an ArrayBuffer would lose its content as JSON.
-  const isJson = /^.object (Object|Array)]/.test({}.toString.call(payload))
-  const content = bytesOf(isJson ? JSON.stringify(payload) : payload)
+  const { key, headers } = checkOptions(options, "key headers")
+  const isJson = Array.isArray(payload) || isRecord(payload)
+  const content = bytesOf(isJson ? toJson(payload) : payload)
   const draft = { topic, payload: content, key: key == null ? null : bytesOf(key), headers: null } as Draft
-  const texts = Object.entries(headers ?? {}).flat()
+  const texts = Object.entries(checkHeaders(headers)).flat()
   // Encoding replaces a lone surrogate, which could make two header names equal and the run undecodable.
   if (
     texts.length > 2 * HEADERS_MAX ||
@@ -98,8 +106,7 @@ export function draftOf(topic: string, payload: Payload, options: MessageOptions
     throw badBatch(`a topic and up to ${HEADERS_MAX} headers must be text`)
   if (texts.length) draft.headers = pack(headers)
   const hasType = texts.some((name, index) => index % 2 === 0 && /^content-type$/i.test(name))
-  const type =
-    !hasType && texts.length < 2 * HEADERS_MAX && (isJson ? "application/json" : typeof payload === "string" && TEXT)
+  const type = !hasType && texts.length < 2 * HEADERS_MAX && (isJson ? JSON_TYPE : typeof payload === "string" && TEXT)
   const size = content.length + (draft.key?.length ?? 0) + toBytes(topic).length + RUN_HEAD_BYTES + 13
   if (type === TEXT) draft.untyped = draft.headers
   if (type) draft.headers = type === TEXT && !texts.length ? TEXT_HEADERS : pack({ ...headers, "content-type": type })
@@ -108,6 +115,16 @@ export function draftOf(topic: string, payload: Payload, options: MessageOptions
   if (size + (leastHeaders(draft)?.length ?? 0) + BATCH_HEAD_BYTES > BATCH_BYTES_MAX)
     throw badBatch("a message exceeds 1 MiB")
   return draft
+}
+
+/**
+ * Returns the `headers` that a row keeps with its new `value`. Text and JSON each bring their own content type, which
+ * replaces that of the other.
+ */
+export function keptHeaders(headers: Headers, value: Payload): Headers {
+  const { "content-type": type, ...others } = headers
+  const isReplaced = !(value instanceof Uint8Array) && (type === TEXT || type === JSON_TYPE)
+  return isReplaced ? others : headers
 }
 
 export function encodeRun(drafts: Draft[]): Uint8Array {

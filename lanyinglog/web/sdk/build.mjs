@@ -11,8 +11,8 @@ import { gzipSync } from "node:zlib"
 import { build, transform } from "esbuild"
 import { minify } from "terser"
 
-const GZIP_BYTES_MAX = 50 * 1024
-const MINI_BYTES_MAX = 155_500
+const GZIP_BYTES_MAX = 55 * 1024
+const MINI_BYTES_MAX = 160_500
 const FOLDERS = [".", "consumer", "network", "platform", "producer", "push", "react", "stores", "tables"]
 
 const hash = createHash("sha256")

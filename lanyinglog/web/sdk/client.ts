@@ -34,7 +34,7 @@ import { type Categories, type Category, type CategoryRules, categories } from "
 import { type Condition, Conflict, UnverifiableCondition, conditionOf, conditionsOf } from "./conditions.js"
 import { Cursor, type StartOption, readPush } from "./consumer/cursor.js"
 import { LanyingError, type Outcome, badRequest, outcomeUnknown } from "./errors.js"
-import { checkOptions, described, optionsObject, refuseConditions, warnOnce } from "./errors.js"
+import { checkList, checkOptions, described, warnOnce } from "./errors.js"
 import { logOfGroup } from "./consumer/group_search.js"
 import { type CountOptions, type HistoryOptions, type HistoryPage, HistoryReads } from "./history.js"
 import { Demand } from "./consumer/demand.js"
@@ -65,8 +65,8 @@ import {
 } from "./rooms.js"
 import { RowReader } from "./tables/row_reader.js"
 import { type Change, type PutOptions, Row, type RowPage, changeDraft } from "./rows.js"
-import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./tables/table.js"
-import { type Action, type NotifyOptions, notification, notificationId } from "./push/notification.js"
+import { DELETE, type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./tables/table.js"
+import { type Action, NOTIFY_OPTIONS, type NotifyOptions, notification, notificationId } from "./push/notification.js"
 import { Presence, type PresenceChange } from "./presence.js"
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push/push.js"
 import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push/inbox.js"
@@ -147,9 +147,9 @@ export interface TableStat {
 }
 
 const draftsOf = (items: Iterable<BatchItem>) =>
-  Array.from(items, (item) => {
-    if ("table" in item) return changeDraft(item)
-    if (Symbol.iterator in item) return draftOf(...item)
+  Array.from(checkList("messages", items), (item) => {
+    if (Array.isArray(item)) return draftOf(...item)
+    if ("table" in Object(item)) return changeDraft(item)
     throw badRequest("a message of a batch is [topic, payload, options], and a put is { table, key, value }")
   })
 
@@ -161,6 +161,7 @@ const draftsOf = (items: Iterable<BatchItem>) =>
  * `timeout`. Throws `unsupported` if the platform lacks something.
  */
 export async function connect(servers?: string | string[], options: ConnectOptions = {}): Promise<Client> {
+  checkOptions(options, "token timeout tls onRewind onState failFastAfter closeIdle platform storage")
   setUp(options.platform)
   const addresses = String(servers ?? defaultServer())
     .split(",")
@@ -245,18 +246,18 @@ export class Client {
    * retries store no duplicates. An error's `outcome` says whether the message may be stored.
    */
   async publish(topic: string, payload: Payload, options?: PublishOptions): Promise<Ack> {
+    checkOptions(options, "key headers ifLastSeq timeout")
     const conditions = conditionOf(options, "ifLastSeq", { filter: topic })
-    checkOptions("publish", options, "key", "headers", "ifLastSeq")
     const draft = draftOf(topic, payload, { key: options?.key, headers: options?.headers })
     return (await this._send([draft], options, conditions))[0]
   }
 
   /** Publishes `payloads` in as many batches as needed, and resolves when all are stored. */
   async publishMany(topic: string, payloads: Iterable<Payload>, options?: CallOptions): Promise<Ack[]> {
-    refuseConditions(options)
+    checkOptions(options, "timeout")
     const parts: Draft[][] = []
     let size = PART_BYTES
-    for (const payload of payloads) {
+    for (const payload of checkList("payloads", payloads)) {
       const draft = draftOf(topic, payload)
       if (size + draft.bytes > PART_BYTES) {
         parts.push([])
@@ -277,13 +278,14 @@ export class Client {
 
   /** Publishes messages of any topics of one log as one batch: all become visible together, or none does. */
   async publishBatch(messages: Iterable<BatchItem>, options?: BatchOptions): Promise<Ack[]> {
+    checkOptions(options, "conditions timeout")
     return this._send(draftsOf(messages), options, conditionsOf(options))
   }
 
   /** Publishes what `make` adds as one atomic batch, when it has returned. If it throws, nothing is stored. */
   async batch(make: (batch: Batch) => unknown, options?: CallOptions): Promise<Ack[]> {
-    refuseConditions(options)
-    const [drafts, conditions] = await collect(make)
+    checkOptions(options, "timeout")
+    const [drafts, conditions] = await collect(make, this.rooms, options?.timeout)
     return drafts.length || conditions.length ? this._send(drafts, options, conditions) : []
   }
 
@@ -299,10 +301,10 @@ export class Client {
     messages: Iterable<BatchItem>,
     options: BatchOptions & { identifiedBy?: Iterable<BatchItem> } = {},
   ): Promise<Ack[]> {
+    checkOptions(options, "conditions identifiedBy timeout")
     const conditions = conditionsOf(options)
-    checkOptions("publishOnce", options, "conditions", "identifiedBy")
     const drafts = draftsOf(messages)
-    const identity = options.identifiedBy ? draftsOf(options.identifiedBy) : drafts
+    const identity = options.identifiedBy == null ? drafts : draftsOf(options.identifiedBy)
     return (
       this._logs._failFast(drafts) ??
       publishOnce(this._logs, name, drafts, identity, conditions, options.timeout ?? this._timeout)
@@ -319,8 +321,8 @@ export class Client {
     title: string | (NotifyOptions & CallOptions),
     options: NotifyOptions & CallOptions = {},
   ): Promise<string> {
-    if (title && typeof title === "object") [title, options] = ["", title]
-    const { timeout, ...more } = options
+    if (title && typeof title === "object") [title, options] = ["", { ...title, ...checkOptions(options, "timeout") }]
+    const { timeout, ...more } = checkOptions(options, `${NOTIFY_OPTIONS} timeout`)
     return notificationId((await this.publishBatch([notification(user, title, more)], { timeout }))[0])
   }
 
@@ -328,13 +330,15 @@ export class Client {
    * Publishes a request, and resolves to the first reply. Throws `timeout` if the request is stored and no reply has come
    * in time; it may still be processed. Other errors are those of `publish`.
    */
-  request(topic: string, payload: Payload, options: RequestOptions = {}): Promise<Message> {
+  async request(topic: string, payload: Payload, options: RequestOptions = {}): Promise<Message> {
+    checkOptions(options, "key headers replyTopic timeout")
     return this._requester.request(topic, payload, options, options.timeout ?? this._timeout)
   }
 
   /** Publishes the reply to `request`, a message or job. Throws `bad_request` if it is no request, or `allow` forbids it. */
   async reply(request: Message, payload: Payload, options?: ReplyOptions & CallOptions): Promise<Ack> {
-    return (await this._send([replyDraft(request, payload, options)], options))[0]
+    const { timeout, ...more } = checkOptions(options, "headers allow timeout") ?? {}
+    return (await this._send([replyDraft(request, payload, more)], { timeout }))[0]
   }
 
   private _send(drafts: Draft[], options?: CallOptions, conditions: Condition[] = [], call?: Call): Promise<Ack[]> {
@@ -351,8 +355,9 @@ export class Client {
   async publishLater(
     topic: string,
     payload: Payload,
-    { delay, at, timeout, ...more }: MessageOptions & CallOptions & { delay?: number; at?: Date } = {},
+    options: MessageOptions & CallOptions & { delay?: number; at?: Date } = {},
   ): Promise<Later> {
+    const { delay, at, timeout, ...more } = checkOptions(options, "delay at key headers timeout")
     if (at ? !at.getTime || delay !== undefined : !(delay! >= 0))
       throw badRequest("give either a delay in seconds or at, a Date")
     if (+at! < Date.now() - 60_000) warnOnce("at is in the past")
@@ -370,6 +375,7 @@ export class Client {
   }
   /** Cancels a delayed message, given its handle or id, and says what has become of it. Survives a failover. */
   async cancelDelayed(later: Later | string): Promise<"cancelled" | "published" | "unknown"> {
+    checkOptions(arguments[1])
     const hex = (part: Value) => (part as bigint).toString(16).padStart(16, "0")
     const [id, log = MAIN] =
       typeof later === "string" ? later.split(":").reverse() : [hex(later.due) + hex(later.id), later.log]
@@ -377,6 +383,7 @@ export class Client {
   }
   /** Lists the pending delayed messages, earliest first. */
   async delayed(filter?: string): Promise<DelayedMessage[]> {
+    checkOptions(arguments[1])
     const found: DelayedMessage[] = []
     for (const log of this._only ? [this._only] : this._logs.each(filter ? [filter] : undefined))
       for (let after: string | undefined, more: Value = true; more;) {
@@ -389,9 +396,12 @@ export class Client {
     return found.sort((message, other) => Number(BigInt(message.due) - BigInt(other.due)))
   }
 
-  /** Subscribes to the matching topics: no gaps or duplicates across failovers, and in order within each log. */
+  /**
+   * Subscribes to the matching topics: no gaps or duplicates across failovers, and in order within each log. At `new`,
+   * it gets all that this client publishes after this call, and all that others publish after `ready`.
+   */
   subscribe(filter: string | string[] = ">", options: SubscribeOptions = {}): Subscription {
-    checkOptions("subscribe", options, "start", "until", "remember", "storage")
+    checkOptions(options, "start until remember storage timeout")
     return new Subscription(this._logs, filter, { storage: this._storage, ...options }, this._timeout, this._only)
   }
 
@@ -400,7 +410,7 @@ export class Client {
    * usable node after which reading fails. In a browser the default is no limit.
    */
   presence(topic: string, options: CallOptions = {}): Presence {
-    const { timeout = this._servers.isWeb ? Infinity : this._timeout } = optionsObject(options, "timeout")
+    const { timeout = this._servers.isWeb ? Infinity : this._timeout } = checkOptions(options, "timeout")
     return new Presence(this._servers, topic, timeout)
   }
 
@@ -412,9 +422,12 @@ export class Client {
     return this._history.readPage(filter, options, this._only)
   }
 
-  /** Counts the matching messages after the seq `after`, and stops at `limit` (100). */
+  /**
+   * Counts the matching messages after the seq `after`. A count that equals `limit` has stopped there. Without a limit
+   * it is exact, and throws `bad_request` from 100,000 messages on.
+   */
   async count(filter: string | string[] = ">", options: CountOptions & { after?: number } = {}): Promise<number> {
-    const { after = 0, ...others } = optionsObject(options, "after")
+    const { after = 0, ...others } = checkOptions(options, "after limit timeout")
     return (await this._history.readCounts([[filter, after]], others, this._only))[0]
   }
 
@@ -432,16 +445,18 @@ export class Client {
    * The first worker creates the group; later ones may omit the filter and the options.
    */
   work(group: string, filter?: string | string[], options: WorkOptions = {}): Jobs {
-    checkOptions("work", options, "mode", "start", "credit", "hold", "ackTimeout", "maxDeliver", "backoff")
-    return new Jobs(this._logs, group, filter, options, this._timeout, this._only)
+    checkOptions(options, "mode start credit hold ackTimeout maxDeliver backoff timeout")
+    return new Jobs(this._logs, this.rooms, group, filter, options, this._timeout, this._only)
   }
 
   /** Changes the given options of a consumer group, which keeps its progress and its workers. */
-  setGroup(group: string, options: GroupOptions & { filter?: string | string[] }): Promise<Fields> {
+  async setGroup(group: string, options: GroupOptions & { filter?: string | string[] }): Promise<Fields> {
+    checkOptions(options, "filter hold ackTimeout maxDeliver backoff")
     return this.ask("group_set", { group, ...groupOptions(options.filter, options) })
   }
   /** Moves a consumer group: earlier messages count as settled, and all others are delivered. Running jobs are lost. */
   async seekGroup(group: string, to: "first" | "new" | number | Date): Promise<Fields> {
+    checkOptions(arguments[2])
     if (IS_MINI) await awaitSeed(this._servers, this._timeout)
     const number = randomNumber() + 1 // makes a retry harmless
     return this.ask("group_seek", { group, to: to instanceof Date ? to.toISOString() : `${to}`, number })
@@ -449,6 +464,7 @@ export class Client {
 
   /** Returns the table `name`, which keeps the newest value for each key. A table needs no creating. */
   table(name: string): Table {
+    checkOptions(arguments[1])
     return new Table(name, this._servers, this._rowReader, this._send.bind(this), this._timeout, this._updates)
   }
 
@@ -463,13 +479,17 @@ export class Client {
     fill: (row: Row | null, batch: Batch) => T | Promise<T>,
     options: CallOptions = {},
   ): Promise<T> {
-    checkOptions("transact", options)
+    checkOptions(options, "timeout")
     return this._updates.run(this.table(table), key, options.timeout, async (row) => {
       let result: T
-      const [drafts, conditions] = await collect(async (batch) => {
-        batch.requireRow(table, key, row?.seq ?? 0)
-        result = await fill(row, batch)
-      })
+      const [drafts, conditions] = await collect(
+        async (batch) => {
+          batch.requireRow(table, key, row?.seq ?? 0)
+          result = await fill(row, batch)
+        },
+        this.rooms,
+        options.timeout,
+      )
       return async (publish) => {
         if (drafts.length) await publish(drafts, conditions)
         return result
@@ -502,6 +522,7 @@ export class Client {
    * the log that has the `group` in `args`.
    */
   async ask(verb: string, args: Record<string, Value | undefined> = {}): Promise<Fields> {
+    checkOptions(arguments[2])
     if (this._only || !args.group) return this._askIn(this._only ?? MAIN, verb, args)
     const isOneLog = () => !this._logs.routes.logs.length
     if (isOneLog())
@@ -528,7 +549,7 @@ export class Client {
     else this._logs.probe()
   }
 
-  /** Closes all connections, subscriptions and workers, without flushing. */
+  /** Closes all connections, subscriptions and workers. Each call that is under way rejects, so await publishes first. */
   close(): void {
     this._closed.abort()
     this._logs.close()
@@ -553,7 +574,7 @@ export const parts = [
   Liveness,
 ]
 export { Conflict, LanyingError, UnverifiableCondition }
-export { Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken }
+export { DELETE, Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken }
 export type {
   Ack,
   Action,

@@ -1,7 +1,7 @@
 /** Conditional writes: checks conditions, gives them their era, and explains a refusal (docs/protocol.md, "Conditions"). */
 import type { Draft } from "./batch.js"
 import { pack } from "./codec.js"
-import { LanyingError, badRequest, isRefusal, refuseConditions } from "./errors.js"
+import { LanyingError, badRequest, checkOptions, isRefusal } from "./errors.js"
 import type { SeenSeqs } from "./lineage.js"
 import { changeDraft, checkKey, tableTopic } from "./rows.js"
 
@@ -67,9 +67,7 @@ function decimal(number: number | bigint): string {
 
 /** The two parts of an increment: the put of a placeholder, and its condition. */
 export function incrementOf(table: string, key: string, by: number | bigint = 1, options = {}): [Draft, Increment] {
-  const { min, ...others } = Object(options)
-  // To ignore a misspelt floor would sell what is not there.
-  if (typeof options !== "object" || Object.keys(others).length) throw badRequest("a floor is like { min: 0 }")
+  const { min } = checkOptions(options, "min") as { min?: number | bigint }
   const increment = { table, key, seq: 0, by: decimal(by), min: min == null ? undefined : decimal(min) }
   return [changeDraft({ table, key, value: `increment ${by}`.padEnd(20) }), increment]
 }
@@ -79,14 +77,12 @@ export function incrementOf(table: string, key: string, by: number | bigint = 1,
  * `{ ifSeq: row?.seq }` would otherwise overwrite the row of another writer.
  */
 export function conditionOf(options: object | undefined, name: string, subject: object): Condition[] {
-  refuseConditions(options, name)
   if (!options || !(name in options)) return []
   return [checkCondition({ ...subject, seq: (options as Record<string, number>)[name] } as Condition)]
 }
 
 /** Returns the checked conditions in the option `conditions`. */
 export function conditionsOf(options: { conditions?: Condition[] } | undefined): Condition[] {
-  refuseConditions(options, "conditions")
   const { conditions = [] } = options ?? {}
   if (!Array.isArray(conditions)) throw badRequest("conditions must be an array")
   return Array.from(conditions, checkCondition)

@@ -39,38 +39,38 @@ export const described = (value: unknown) =>
           ? "an object"
           : `the ${typeof value} ${String(value)}`
 
-/** Returns `options` if they are an object. A bare number or text in their place would be ignored. */
-export function optionsObject<T>(options: T, name: string): T {
-  if (typeof options === "object" && options && !Array.isArray(options)) return options
-  throw badRequest(`options are an object, such as { ${name}: ... }, not ${described(options)}`)
+/** Each list of names in the source, split only once, because every publish is checked. */
+const optionNames: Record<string, string[]> = {}
+
+/**
+ * Returns `options`, or throws unless they are absent or an object with only the `known` names, which spaces separate.
+ * To ignore an option would make a write unconditional, a read stale, or a delayed message due at once.
+ */
+export function checkOptions<T>(options: T, known = ""): T {
+  if (options === undefined) return options
+  if (typeof options !== "object" || !options || Symbol.iterator in options) {
+    if (!known) throw badRequest(`this call has no options, but got ${described(options)}`)
+    throw badRequest(`options are an object, such as { ${known.split(" ")[0]}: ... }, not ${described(options)}`)
+  }
+  const names = (optionNames[known] ??= known.split(" "))
+  for (const name in options)
+    if (!names.includes(name)) throw badRequest(`unknown option ${name}: this call has ${names.join(", ") || "none"}`)
+  return options
+}
+
+/** Returns `list`, or throws unless it is one. A text would count as a list of its letters. */
+export function checkList<T>(name: string, list: Iterable<T>): Iterable<T> {
+  if (typeof list === "object" && list?.[Symbol.iterator]) return list
+  throw badRequest(`${name} must be a list, not ${described(list)}`)
 }
 
 /** Whether the log has refused a batch because of its conditions. */
 export const isRefusal = (error: unknown): error is LanyingError & { hint: string } =>
   /^(conflict|unverifiable_condition)$/.test((error as LanyingError)?.code)
 
-/** Throws if `options` have a condition other than the `known` one. To ignore it would make the write unconditional. */
-export function refuseConditions(options: object | undefined, known?: string): void {
-  if (Array.isArray(options) && options.length) throw badRequest("options are an object, such as { conditions: [...] }")
-  if (typeof options === "number" || (options as { seq?: number })?.seq !== undefined)
-    warnOnce(`this write has no condition: a seq belongs in ${known ? `the option ${known}` : "a batch's requireRow"}`)
-  for (const name in options)
-    if (name !== known && /^(if_?(last_?)?seq|conditions?)$/i.test(name))
-      throw badRequest(`${name} is not an option here: use ${known ?? "requireRow or requireLastSeq in a batch"}`)
-}
-
 const warned = new Set<string>()
 export function warnOnce(text: string): void {
   if (warned.has(text) || warned.size >= 100) return
   warned.add(text)
   warn(badRequest(text))
-}
-
-/** Warns once of each option that `call` does not have. It does not throw, because such calls have always worked. */
-export function checkOptions(call: string, options: object | undefined, ...known: string[]): void {
-  if (options && typeof options !== "object")
-    return warnOnce(`${call} ignores ${described(options)}: options are an object`)
-  for (const name in options)
-    if (name != "timeout" && !known.includes(name))
-      warnOnce(`${call} ignores the option ${name}; it has timeout, ${known.join(", ")}`)
 }

@@ -4,11 +4,10 @@ import { crc32c, pack } from "./codec.js"
 import { Kind, type NodeConnection } from "./network/connection.js"
 import { readPush } from "./consumer/cursor.js"
 import { Need, type Servers } from "./network/discovery.js"
-import { type LanyingError, badRequest, described, optionsObject } from "./errors.js"
+import { type LanyingError, badRequest, checkOptions, described } from "./errors.js"
 import { FRAME_BYTES } from "./network/link.js"
 import type { Logs } from "./logs.js"
 import { RowReader } from "./tables/row_reader.js"
-import { checkOptions } from "./rows.js"
 
 const PAGE_MESSAGES_MAX = 1_000
 const PAGE_BYTES = 1 << 20
@@ -36,7 +35,7 @@ export interface HistoryOptions {
   timeout?: number
 }
 export interface CountOptions {
-  /** The number at which counting stops. */
+  /** The number at which counting stops, so a count that equals it means at least that many. Without it, a count is exact. */
   limit?: number
   timeout?: number
 }
@@ -70,7 +69,7 @@ export class HistoryReads {
   }
 
   async readPage(filter: string | string[], options: HistoryOptions, only?: string): Promise<HistoryPage> {
-    checkOptions(optionsObject(options, "limit"), ["limit", "before", "timeout"])
+    checkOptions(options, "limit before timeout")
     const { limit = 50, before = null, timeout = this._timeout } = options
     const filters = filtersOf(filter)
     if (before !== null && !/^[\w.:@-]{1,99}$/.test(`${before}`))
@@ -100,8 +99,7 @@ export class HistoryReads {
 
   /** The count of each filter after its seq. It makes as many requests as their number and their logs need. */
   async readCounts(asked: [string | string[], number][], options: CountOptions, only?: string): Promise<number[]> {
-    checkOptions(optionsObject(options, "limit"), ["limit", "timeout"])
-    const { limit = 100, timeout = this._timeout } = options
+    const { limit = COUNT_MAX, timeout = this._timeout } = checkOptions(options, "limit timeout")
     checked("limit", limit, 1, COUNT_MAX)
     const queries = asked.map(([filter, after]): Query => [filtersOf(filter), checked("after", after, 0)])
     return this._routed(only, timeout, async (logOf) => {
@@ -115,6 +113,12 @@ export class HistoryReads {
             const { header } = await conn.ask(Kind.count, { ...head, limit, crc: crc32c(packed) }, [packed])
             return [header.counts as number[], header.last as number]
           })
+          const stopped = options.limit === undefined && part[counts.indexOf(COUNT_MAX)]
+          if (stopped)
+            throw badRequest(
+              `${stopped[0]} has ${COUNT_MAX} messages or more, which is too many for an exact count: ` +
+                "give a limit, or count after a later seq",
+            )
           part.forEach((query, at) => found.set(query, counts[at]))
         }
       return queries.map((query) => found.get(query)!)

@@ -8,6 +8,7 @@ import { resetBackoffs } from "./network/backoff.js"
 import type { Draft } from "./batch.js"
 import { type Fields, unpack } from "./codec.js"
 import { type Condition, writeIf } from "./conditions.js"
+import type { NewStart } from "./consumer/new_start.js"
 import { type Credentials, Kind, type NodeConnection, now } from "./network/connection.js"
 import { Need, Servers } from "./network/discovery.js"
 import { LanyingError, warn } from "./errors.js"
@@ -31,6 +32,8 @@ export class Logs {
   readonly _reporter = new StateReporter()
   /** Called after each change of the routes. */
   readonly listeners = new Set<() => void>()
+  /** The subscriptions at `new` that have not begun. */
+  readonly _starts = new Set<NewStart>()
   readonly _publishers = new Map<string, Publisher>()
   private readonly _others = new Map<string, Servers>()
   private _lineage: Lineage = []
@@ -83,7 +86,29 @@ export class Logs {
   publish(drafts: Draft[], timeout: number, conditions: Condition[], call?: Call, overtakes?: boolean): Promise<Ack[]> {
     const log = this.routes._logOfBatch(drafts)
     const write = (encoded?: Uint8Array) => this._publisherOf(log, overtakes).publish(drafts, timeout, call, encoded)
-    return conditions.length ? writeIf(conditions, drafts, this._serversOf(log).seen, write) : write()
+    const stored = conditions.length ? writeIf(conditions, drafts, this._serversOf(log).seen, write) : write()
+    return this._noteWrite(drafts, stored)
+  }
+
+  /** Tells the subscriptions that are starting of a write that has just begun. Returns `stored`. */
+  _noteWrite<T extends Ack[] | null>(drafts: Draft[], stored: Promise<T>): Promise<T> {
+    for (const start of this._starts) start._noteWrite(drafts, stored)
+    return stored
+  }
+
+  /**
+   * Gives the subscriptions that are starting a seq in `log`, before a write whose reply can't: a delayed message has
+   * no seq yet, and a repeated batch has an old one. An error is definite, because that write is not sent.
+   */
+  private async _fixStarts(log: string, timeout: number, wanted: () => boolean): Promise<void> {
+    const starts = [...this._starts].filter((start) => !start._seqs.has(log))
+    if (!starts.length) return
+    try {
+      const { last_seq } = await this._serversOf(log).ask(Kind.newest, {}, timeout, undefined, wanted)
+      for (const start of starts) start._noteSeq(log, (last_seq as number) + 1)
+    } catch (error) {
+      throw new LanyingError((error as LanyingError).code, (error as Error).message)
+    }
   }
 
   /**
@@ -95,7 +120,7 @@ export class Logs {
   }
 
   /**
-   * Sends a request to the leader of the log that has `topic`, as `Servers.ask` does. Returns that log's name and the
+   * Sends a write to the leader of the log that has `topic`, as `Servers.ask` does. Returns that log's name and the
    * reply.
    */
   async askFor(
@@ -110,6 +135,7 @@ export class Logs {
       const log = this.routes.logOf(topic)
       const isRight = () => this.routes.logOf(topic) === log
       try {
+        if (this._starts.size) await this._fixStarts(log, deadline - now(), isRight)
         return [log, await this._serversOf(log).ask(kind, header, deadline - now(), body, isRight)]
       } catch (error) {
         const { code, outcome } = error as LanyingError

@@ -1,11 +1,11 @@
 /** Request and reply, with the headers and rules of `client/request_reply.py`. */
 import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.js"
-import { draftOf } from "./batch.js"
+import { checkHeaders, draftOf } from "./batch.js"
 import { lastOf } from "./codec.js"
 import { now } from "./network/connection.js"
 import { nextTurn } from "./network/backoff.js"
 import { HAS_BEGUN, awaitSeed } from "./network/discovery.js"
-import { CLOSED, LanyingError, badRequest, notSent, refuseConditions, unavailable } from "./errors.js"
+import { CLOSED, LanyingError, badRequest, checkOptions, notSent, unavailable } from "./errors.js"
 import type { Logs } from "./logs.js"
 import { IS_MINI, randomBytes } from "./platform/platform.js"
 import { whileWanted } from "./network/pool.js"
@@ -30,8 +30,7 @@ export interface ReplyOptions {
 
 /** Builds the reply to `request`. The requester chooses its topic, and it is published with the responder's rights. */
 export function replyDraft(request: Pick<Message, "headers">, payload: Payload, options: ReplyOptions = {}): Draft {
-  refuseConditions(options)
-  const { headers, allow = "_reply.>" } = options
+  const { headers, allow = "_reply.>" } = checkOptions(options, "headers allow")
   const { [RESPONSE_TOPIC]: topic, [CORRELATION_DATA]: correlation } = request.headers
   if (!topic) throw badRequest(`the message is no request: it has no header ${RESPONSE_TOPIC}`)
   const [tokens, wanted] = [topic.split("."), allow.split(".")]
@@ -42,7 +41,7 @@ export function replyDraft(request: Pick<Message, "headers">, payload: Payload, 
   if (!matches && !topic.startsWith("_reply."))
     throw badRequest(`the request wants its reply on ${topic}, which does not match allow: ${allow}`)
   return draftOf(topic, payload, {
-    headers: correlation === undefined ? headers : { ...headers, [CORRELATION_DATA]: correlation },
+    headers: correlation === undefined ? headers : { ...checkHeaders(headers), [CORRELATION_DATA]: correlation },
   })
 }
 
@@ -60,13 +59,12 @@ export class Requester {
 
   async request(topic: string, payload: Payload, options: RequestOptions, timeout: number): Promise<Message> {
     if (this._logs.main._isClosed) throw await nextTurn().then(() => notSent(CLOSED))
-    refuseConditions(options)
     const deadline = now() + timeout
     if (IS_MINI) await awaitSeed(this._logs.main, timeout)
     const { key, headers, replyTopic = (this._own ??= `_reply.${randomBytes(12).join("-")}`) } = options
     const isInTime = () => now() < deadline
     const id = Array.from(randomBytes(16), (byte) => (byte & 31).toString(32)).join("") // also valid base64
-    const asking = { ...headers, [RESPONSE_TOPIC]: replyTopic, [CORRELATION_DATA]: id }
+    const asking = { ...checkHeaders(headers), [RESPONSE_TOPIC]: replyTopic, [CORRELATION_DATA]: id }
     const draft = draftOf(topic, payload, { key, headers: asking })
     const failing = this._logs._failFast([draft])
     if (failing) return failing

@@ -1,14 +1,17 @@
 /** `client.rooms`: who is in which room. It follows format/rooms.py, which describes the rows. */
 import { type Draft, topicToken } from "./batch.js"
-import { toBytes } from "./codec.js"
-import { type LanyingError, badRequest, described, optionsObject } from "./errors.js"
-import { type Row, changeDraft, checkOptions } from "./rows.js"
+import { toBytes, toText } from "./codec.js"
+import { CONDITIONS_MAX, type Condition, Conflict } from "./conditions.js"
+import { type LanyingError, badRequest, checkOptions, described } from "./errors.js"
+import { type Row, changeDraft, tableTopic } from "./rows.js"
 import type { Table } from "./tables/table.js"
 import type { Watch, WatchOptions } from "./tables/watch.js"
 
 export const ROOMS_TABLE = "push.rooms"
 /** How many memberships fit into a batch. */
 const AT_ONCE_MAX = 1_000
+/** An attempt to add fails only if another writer has added one of its users, whom the next one leaves out. */
+const ADD_ATTEMPTS_MAX = 32
 
 /** An event of a watch: since message `seq`, `user` has `role` in `room`, or is `removed` from it. */
 export interface RoomMember {
@@ -22,7 +25,7 @@ export interface RoomMember {
 export type RosterChange = Record<"added" | "changed" | "removed", Map<string, string>>
 export type Users = string | Iterable<string>
 export interface RoleOptions {
-  /** The member's role, which replaces any that the member has. The default is the empty role of a plain member. */
+  /** The member's role. Without it, a member keeps the present one. `""` makes a plain member. */
   role?: string
 }
 
@@ -53,16 +56,19 @@ const listOf = (users: Users) =>
 
 /**
  * Builds two messages for each user. They add the users with the role in `options`, or without `options` remove them.
+ * Those that add without a role must pass `Rooms._keepRoles`.
  */
 export function membershipDrafts(room: string, users: Users, options?: RoleOptions): Draft[] {
   const prefix = prefixOf("room", room)
-  const { role = "" } = options ?? {}
-  if (options !== undefined) checkOptions(optionsObject(options, "role"), ["role", "timeout"])
+  const role = checkOptions(options, "role")?.role ?? ""
   if (!isRole(role)) throw badRequest(`a role has up to 32 ASCII letters, digits, - and _, unlike ${described(role)}`)
   const change = options ? { value: toBytes(JSON.stringify({ role })) } : { delete: true as const }
-  return listOf(users)
-    .flatMap((user) => [prefixOf("user", user) + room, prefix + user])
-    .map((key) => changeDraft({ table: ROOMS_TABLE, key, ...change }))
+  return listOf(users).flatMap((user) => {
+    const keys = [prefixOf("user", user) + room, prefix + user]
+    const drafts = keys.map((key) => changeDraft({ table: ROOMS_TABLE, key, ...change }))
+    if (options && options.role == null) for (const draft of drafts) draft._unlessRow = prefix + user
+    return drafts
+  })
 }
 
 /**
@@ -103,18 +109,62 @@ export class Rooms {
   /** @internal */
   constructor(
     private readonly _table: Table,
-    private readonly _publish: (drafts: Draft[], options: { timeout?: number }) => Promise<unknown>,
+    private readonly _publish: (
+      drafts: Draft[],
+      options: { timeout?: number },
+      conditions?: Condition[],
+    ) => Promise<unknown>,
     private readonly _ownUser: () => Promise<string | null>,
   ) {}
 
-  /** Makes one user or several members of `room`, or sets their role. */
+  /**
+   * Makes one user or several members of `room`, or sets their role. Without a role it first reads who is a member, and
+   * adds only the others.
+   */
   async add(room: string, users: Users, options: RoleOptions & { timeout?: number } = {}): Promise<void> {
-    await this._change(membershipDrafts(room, users, options), options)
+    const { role, timeout } = checkOptions(options, "role timeout")
+    const drafts = membershipDrafts(room, users, { role })
+    if (role != null) return this._change(drafts, { timeout })
+    while (drafts.length) await this._addMissing(drafts.splice(0, 2 * AT_ONCE_MAX), timeout)
+  }
+
+  /** Adds those who are no members, and requires that they still are none, as far as a batch has room for conditions. */
+  private async _addMissing(drafts: Draft[], timeout?: number): Promise<void> {
+    for (let attempt = 1; ; attempt++) {
+      const missing = await this._keepRoles(drafts, timeout)
+      const keys = [...new Set(missing.map((draft) => draft._unlessRow!))].slice(0, CONDITIONS_MAX)
+      const conditions = keys.map((key) => ({ table: ROOMS_TABLE, key, seq: 0 }))
+      try {
+        if (missing.length) await this._publish(missing, { timeout }, conditions)
+        return
+      } catch (error) {
+        if (!(error instanceof Conflict) || attempt === ADD_ATTEMPTS_MAX) throw error
+      }
+    }
+  }
+
+  /**
+   * @internal Returns `drafts` without those that add a member without a role. They are left out, because to write the
+   * role that was read could give back one that has just been taken away.
+   */
+  async _keepRoles(drafts: Draft[], timeout?: number): Promise<Draft[]> {
+    const keys = drafts.flatMap((draft) => draft._unlessRow ?? [])
+    if (!keys.length) return drafts
+    const held = new Set((await this._table.getMany(keys, { linearizable: true, timeout })).keys())
+    const topic = tableTopic(ROOMS_TABLE)
+    return drafts.filter((draft) => {
+      if (draft.topic !== topic || !draft.key) return true
+      if (held.has(draft._unlessRow!)) return false
+      // An earlier change in the same batch counts too.
+      if (draft.payload.length) held.add(toText(draft.key))
+      else held.delete(toText(draft.key))
+      return true
+    })
   }
 
   /** Removes one user or several from `room`, if they are members. */
   async remove(room: string, users: Users, options: { timeout?: number } = {}): Promise<void> {
-    checkOptions(optionsObject(options, "timeout"), ["timeout"])
+    checkOptions(options, "timeout")
     await this._change(membershipDrafts(room, users), options)
   }
 
@@ -138,7 +188,7 @@ export class Rooms {
     members: Users | Map<string, string>,
     options: { dryRun?: boolean; timeout?: number } = {},
   ): Promise<RosterChange> {
-    checkOptions(optionsObject(options, "dryRun"), ["dryRun", "timeout"])
+    checkOptions(options, "dryRun timeout")
     const { dryRun, timeout } = options
     const held = await this.members(room, { timeout })
     const wanted: Map<string, string | undefined> =
@@ -170,9 +220,8 @@ export class Rooms {
 
   /** Yields the members of `room`, or the rooms of `user`, and then each change. The default is the token's user. */
   watch(what: { room?: string; user?: string } & WatchOptions = {}): RoomWatch {
-    const { room, user, ...options } = optionsObject(what, "room")
+    const { room, user, ...options } = checkOptions(what, "room user onReset timeout")
     if (room !== undefined && user !== undefined) throw badRequest("watch either a room or a user")
-    checkOptions(options, ["onReset", "timeout"])
     return new RoomWatch(async () =>
       this._table.watch(
         room === undefined ? prefixOf("user", await this._user(user)) : prefixOf("room", room),
@@ -192,7 +241,7 @@ export class Rooms {
   }
 
   private async _roles(prefix: string, by: "room" | "user", options: object = {}): Promise<Map<string, string>> {
-    optionsObject(options, "timeout")
+    checkOptions(options, "timeout")
     const roles = new Map<string, string>()
     for await (const member of membersIn(this._table.scan(prefix, { ...options, linearizable: true })))
       roles.set(member[by], member.role)

@@ -1,7 +1,7 @@
 /** Rows of tables, their keys, and puts and deletes as messages (docs/protocol.md, "Tables"). No I/O. */
 import { type Draft, type Headers, type Payload, draftOf } from "./batch.js"
 import { toBytes } from "./codec.js"
-import { badRequest, checkOptions as warnOfOptions, optionsObject, refuseConditions } from "./errors.js"
+import { badRequest, checkOptions } from "./errors.js"
 import { toLenientText } from "./platform/platform.js"
 
 const KEY_BYTES_MAX = 400
@@ -57,14 +57,6 @@ export function tableTopic(table: string): string {
   return `$table.${table}`
 }
 
-/** Rejects unknown options: a misspelt `linearizable` would silently make a read stale. */
-export function checkOptions(options: object, known: string[]): void {
-  if (typeof options === "number") warnOfOptions("this call", options) // such calls have always worked
-  if (options && typeof options === "string") optionsObject(options, known[0])
-  for (const name of Object.keys(options))
-    if (!known.includes(name)) throw badRequest(`unknown option ${name}: use ${known.join(", ")}`)
-}
-
 /**
  * Returns `key` if it is valid, and otherwise throws. A prefix has a `least` length of 0. Lone surrogates are refused,
  * because encoding would merge such keys.
@@ -90,7 +82,7 @@ export function compareKeys(key: string, other: string): number {
 
 /** The validated message for `change`. */
 export function changeDraft(change: Change): Draft {
-  refuseConditions(change)
+  checkOptions(change, "table key value headers delete")
   const { table, key, value, headers } = change as Change & { value: Payload } & PutOptions
   const deletes = (change as { delete?: boolean }).delete === true
   if (deletes && value !== undefined) throw badRequest("a change has either a value or delete")

@@ -1,5 +1,6 @@
 import { Message } from "../batch.js"
-import { badRequest } from "../errors.js"
+import { badRequest, checkOptions } from "../errors.js"
+import { isRecord } from "../json.js"
 import { traceOf } from "./stack_trace.js"
 
 /** The number of the failure of a message that is logged as an error, where retries are unlimited. */
@@ -33,6 +34,8 @@ export class Job extends Message {
   _keptAt = 0
   /** @internal */
   _inTransaction = false
+  /** @internal How many calls of `run`, and transactions, are under way for it. */
+  _guards = 0
   /** @internal How many attempts have failed before this one. */
   _failures = 0
   /** @internal */
@@ -87,21 +90,28 @@ export class Job extends Message {
   }
   /** Returns the job to the group unprocessed. This does not count as a failure. */
   release(): void {
+    if (isRecord(arguments[0])) checkOptions(arguments[0]) // as a callback, it may get an error
     this._owner.end(this, AckKind.release)
   }
   /** Fails the job, which is redelivered after `delay` seconds: by default 1 s, growing with each failure. */
-  fail(reason = "", { delay }: { delay?: number } = {}): void {
+  fail(reason = "", options: { delay?: number } = {}): void {
+    const { delay } = checkOptions(options, "delay")
     if (delay !== undefined && !(delay >= 0 && delay <= 366 * 24 * 3600))
       throw badRequest(`invalid delay: ${delay} seconds`)
     this._owner.end(this, AckKind.fail, clipped(reason), delay === undefined ? null : Math.floor(delay * 1000))
   }
   /** Makes the message a dead letter at once, without retries. */
   reject(reason = ""): void {
+    checkOptions(arguments[1])
     this._owner.end(this, AckKind.reject, clipped(reason))
   }
 
-  /** Calls `handle`, then acknowledges the job. If it throws, the error is logged and the job fails. */
+  /**
+   * Calls `handle`, then acknowledges the job. If it throws, the job fails. The error is then logged, or inside another
+   * `run` or a transaction of this job, thrown again.
+   */
   async run(handle: (job: this) => unknown): Promise<void> {
+    const isOutermost = !this._guards++
     this.guarded = true
     try {
       await handle(this)
@@ -110,8 +120,11 @@ export class Job extends Message {
       this._trace = traceOf(error)
       this._hasRaised = true
       this.fail(error as string)
-      console.warn("lanyinglog: message %d of %s failed:", this.seq, this.topic, error)
+      if (isOutermost) console.warn("lanyinglog: message %d of %s failed:", this.seq, this.topic, error)
       this._logError(error)
+      if (!isOutermost) throw error
+    } finally {
+      this._guards--
     }
   }
 

@@ -58,7 +58,7 @@ export class LogSubscription {
 
   /**
    * Begins to subscribe at `_cursor`. With `_toLast`, it ends at the newest message. `_onMove` is called whenever
-   * `place` may have changed.
+   * `place` may have changed. `_seqOfNew` chooses the start for "new", given the leader's last seq.
    */
   constructor(
     private readonly _servers: Servers,
@@ -66,6 +66,7 @@ export class LogSubscription {
     private readonly _timeout: number,
     private readonly _toLast = false,
     private readonly _onMove = () => {},
+    private readonly _seqOfNew?: (lastSeq: number, wanted: () => boolean) => Promise<number>,
   ) {
     this._backoff = _servers.backoff(false)
     _servers.enter(this)
@@ -96,7 +97,7 @@ export class LogSubscription {
     const wanted = () => !this._isClosed
     const { last_seq } =
       isNew || toLast ? await this._servers.ask(Kind.newest, {}, this._timeout, undefined, wanted) : {}
-    if (isNew) this._cursor.beginAt((last_seq as number) + 1)
+    if (isNew) this._cursor.beginAt(await this._seqOfNew!(last_seq as number, wanted))
     await this._connect()
     if (toLast) {
       this._cursor.until = last_seq as number

@@ -8,9 +8,10 @@ import { type Message, checkFilter } from "../batch.js"
 import { Cursor, type StartOption, parseStart } from "./cursor.js"
 import { nextTurn } from "../network/backoff.js"
 import { type Servers, isPermanent } from "../network/discovery.js"
-import { type LanyingError, badRequest } from "../errors.js"
+import { type LanyingError, badRequest, warn } from "../errors.js"
 import { joinPlaces, splitPlaces } from "../lineage.js"
 import { LogSubscription } from "./log_subscription.js"
+import { NewStart } from "./new_start.js"
 import { type Logs, unknownLog } from "../logs.js"
 import { defaultStorage } from "../platform/platform.js"
 import type { PlaceStorage } from "../platform/types.js"
@@ -48,6 +49,9 @@ export class Subscription implements AsyncIterableIterator<Message> {
   /** Resolves when the saved place is loaded. It exists only if the storage is asynchronous. */
   private readonly _loading: Promise<void> | undefined
   private _saved: string | undefined
+  /** The error of an asynchronous storage, which the next read throws. */
+  private _saveFailure: unknown
+  private readonly _newStart: NewStart
   private readonly _timeout: number
   /** If `start` is a place, its part for each log. */
   private _places: Map<string, string> | undefined
@@ -88,6 +92,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
     if (!filters.length || filters.length > FILTERS_MAX || !isText)
       throw badRequest(`a subscription has 1 to ${FILTERS_MAX} filters, which are text of up to 255 bytes`)
     filters.forEach(checkFilter)
+    this._newStart = new NewStart(filters)
     const begin = (saved?: string | null) => {
       const from = (this._start = saved || start)
       // Without an era, a place is a seq. That of an empty log fits any number of logs.
@@ -110,6 +115,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
   private _enter(): void {
     this._logs.main.enter(this)
     this._logs.listeners.add(this._follow)
+    if (this._options.start === "new") this._logs._starts.add(this._newStart)
   }
 
   private _plan(): void {
@@ -159,8 +165,17 @@ export class Subscription implements AsyncIterableIterator<Message> {
     if (until instanceof Date) cursor.before = BigInt(+until) * BigInt(1e6)
     const servers = this._logs._serversOf(log)
     const toLast = until === "last" || until instanceof Date
-    const reader = new LogSubscription(servers, cursor, this._timeout, toLast, () => this._save())
+    const seqOfNew = (lastSeq: number, wanted: () => boolean) =>
+      this._newStart._seqIn(log, lastSeq, this._logs.routes, wanted)
+    const reader = new LogSubscription(servers, cursor, this._timeout, toLast, () => this._onMove(), seqOfNew)
     this._sources.set(log, { servers, reader, isFromFirst: "first" in start })
+  }
+
+  private _onMove(): void {
+    const { _starts: starts } = this._logs
+    if (starts.has(this._newStart) && [...this._sources.values()].every(({ reader }) => reader.hasBegun))
+      starts.delete(this._newStart)
+    this._save()
   }
 
   private async _prepare(): Promise<void> {
@@ -171,7 +186,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
     }
   }
 
-  /** Resolves when the start position is fixed in every log. Every message published after that is received. */
+  /** Resolves when the start position is fixed in every log. Every message that any client publishes after that is received. */
   async ready(): Promise<void> {
     await this._prepare().catch((error) => {
       if (!this._closed) throw error
@@ -214,8 +229,14 @@ export class Subscription implements AsyncIterableIterator<Message> {
     // Until the program has heard of a removed log, a reload must find it in the place.
     const place = remember && !this._removed.length && this._place
     if (!place || place === this._saved) return
-    savePlace(storage!, remember, place)
+    savePlace(storage!, remember, place, (error) => this._onSaveFailure(error))
     this._saved = place
+  }
+  private _onSaveFailure(error: unknown): void {
+    if (this._closed) return warn(error) // no read is left to throw it
+    this._saved = undefined
+    this._saveFailure = error
+    this._wakeReader()
   }
 
   [Symbol.asyncIterator](): this {
@@ -264,7 +285,8 @@ export class Subscription implements AsyncIterableIterator<Message> {
     await this._prepare()
     this._save()
     while (!this._closed) {
-      const failure = this._misfit ?? this._removed.shift()
+      const failure = this._saveFailure ?? this._misfit ?? this._removed.shift()
+      this._saveFailure = undefined
       if (failure) throw failure
       let isOpen = false
       for (const [log, source] of this._sources) {
@@ -305,6 +327,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
   private _leave(): void {
     this._logs.main.resources.delete(this)
     this._logs.listeners.delete(this._follow)
+    this._logs._starts.delete(this._newStart)
   }
 
   /** Ends the subscription. `place` remains valid. */

@@ -11,7 +11,7 @@ import { type Frame, crc32c, pack, lastOf } from "../codec.js"
 import { type Attempt, type Condition, writeIf } from "../conditions.js"
 import { type StartOption, parseStart } from "./cursor.js"
 import { Demand } from "./demand.js"
-import { type LanyingError, badRequest, isRefusal, unavailable } from "../errors.js"
+import { type LanyingError, badRequest, checkOptions, isRefusal, unavailable } from "../errors.js"
 import { encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./decoding.js"
 import { InflightJobs } from "./inflight.js"
 import { HELD_MAX } from "./prefetched.js"
@@ -25,6 +25,7 @@ import { inMicrotask, afterIo, hostAndProcess, randomBytes, realNow as now, IS_M
 import { type Ack, acksOf } from "../producer/publisher.js"
 import { type Backoff, nextTurn, sleep } from "../network/backoff.js"
 import { type Servers, isPermanent } from "../network/discovery.js"
+import type { Rooms } from "../rooms.js"
 import { uncovered } from "../routes.js"
 import { hold } from "../network/socket_limit.js"
 import { TransactionQueue } from "./transaction_queue.js"
@@ -125,6 +126,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** @internal */
   constructor(
     private readonly _logs: Logs,
+    private readonly _rooms: Rooms,
     private readonly _group: string,
     filter: string | string[] | undefined,
     { mode, start = "first", credit = 1024, timeout, ...others }: WorkOptions,
@@ -180,7 +182,9 @@ export class Jobs implements AsyncIterableIterator<Job> {
    * batches shrink, and they grow again with each success. Neither applies if `splitAfter` is null, or to a job that
    * this worker has failed with a `delay`, or in a batch of which another job succeeded.
    */
-  async nextBatch(limit = 100, { splitAfter = SPLIT_AFTER }: { splitAfter?: number | null } = {}): Promise<Job[]> {
+  async nextBatch(limit = 100, options: { splitAfter?: number | null } = {}): Promise<Job[]> {
+    const { splitAfter = SPLIT_AFTER } = checkOptions(options, "splitAfter")
+    if (typeof limit !== "number") throw badRequest("the limit is a number, and precedes the options")
     if (splitAfter !== null && !(Number.isInteger(splitAfter) && splitAfter >= 1))
       throw badRequest(`splitAfter must be a number of failures from 1 on, or null, not ${splitAfter}`)
     this._demand._prefetchesAll = true // or its batches would not be full
@@ -208,7 +212,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
   }
 
   /** Calls `handle` for each job, up to `concurrency` at a time. See `Job.run`. */
-  async run(handle: (job: Job) => unknown, { concurrency = 1 } = {}): Promise<void> {
+  async run(handle: (job: Job) => unknown, options: { concurrency?: number } = {}): Promise<void> {
+    const { concurrency = 1 } = checkOptions(options, "concurrency")
     let ends = false
     const work = async () => {
       try {
@@ -225,9 +230,10 @@ export class Jobs implements AsyncIterableIterator<Job> {
    * Returns null if this worker no longer held them all. Each is then done, or is delivered again.
    *
    * If a condition does not hold, it throws `Conflict`, and the jobs stay open: read again and try another transaction,
-   * or end them.
+   * or end them. Any other error fails the jobs. Inside `run` it is thrown, and otherwise the result is null.
    */
   async transaction(job: Job | Job[], make: (result: Transaction) => unknown): Promise<Ack[] | null> {
+    checkOptions(arguments[2])
     const jobs = [job].flat()
     const isEnded = () => jobs.some((given) => given.ended)
     const wereGuarded = jobs.map((given) => given.guarded)
@@ -238,9 +244,10 @@ export class Jobs implements AsyncIterableIterator<Job> {
     if (isEnded()) throw badRequest("the job is already settled: a transaction acknowledges it")
     for (const given of jobs) given.guarded = given._inTransaction = true
     const commit = async () => {
-      const [drafts, conditions] = await collect(make)
+      const [drafts, conditions] = await collect(make, this._rooms)
       if ((drafts.length || conditions.length) && !isEnded()) {
-        stored = await this._transactIf(jobs, drafts, conditions).catch((error) => {
+        const storing = this._transactIf(jobs, drafts, conditions)
+        stored = await this._logs._noteWrite(drafts, storing).catch((error) => {
           if (isRefusal(error)) refusal = error // unlike a conflict of some other call in `make`
           throw error
         })
@@ -252,8 +259,10 @@ export class Jobs implements AsyncIterableIterator<Job> {
         given._inTransaction = false
       }
     }
+    for (const given of jobs) given._guards++
     const committed = commit()
     await committed.catch(() => {})
+    for (const given of jobs) given._guards--
     if (refusal) {
       for (const [index, given] of jobs.entries()) {
         given._inTransaction = false

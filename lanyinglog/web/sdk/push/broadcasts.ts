@@ -1,5 +1,6 @@
 /** `client.audiences` and `client.broadcasts`. They call the routes under `/v1/push/`, and need a key with --admin. */
-import { badRequest } from "../errors.js"
+import { badRequest, checkList, checkOptions } from "../errors.js"
+import { isRecord } from "../json.js"
 import type { RichOptions } from "./notification.js"
 import type { RequestOptions } from "./http.js"
 
@@ -117,10 +118,15 @@ export function audiences(call: Call): Audiences {
   const change = async (method: string, path: string, users?: Users) =>
     (await call(method, path, users && { users })).users
   return {
-    add: async (audience, users, options) => change(options?.replace ? "PUT" : "POST", path(audience), users),
-    remove: async (audience, users) => change("POST", path(audience) + "/remove", users),
+    add: async (audience, users, options) => {
+      const { replace } = checkOptions(options, "replace") ?? {}
+      if (!isRecord(users)) checkList("users", users as string[])
+      return change(replace ? "PUT" : "POST", path(audience), users)
+    },
+    remove: async (audience, users) => change("POST", path(audience) + "/remove", [...checkList("users", users)]),
     delete: async (audience, users?: any) => {
       if (users?.[Symbol.iterator]) throw badRequest("delete removes all users: use remove")
+      checkOptions(users)
       return change("DELETE", path(audience))
     },
     info: async (audience) => call("GET", path(audience)),
@@ -128,15 +134,20 @@ export function audiences(call: Call): Audiences {
   }
 }
 
+const OPTIONS =
+  "body url data category collapse ttl bestTime top trial at once " +
+  "template args badge image sound actions silent overrides providers"
+/** Matches a date in ISO 8601 whose time, if any, has no zone. */
+const WITHOUT_ZONE = /^\s*\d{4}-[\d-]+([T ][\d:.,]*)?\s*$/i
+
 export function broadcasts(call: Call, newKey: () => Promise<string>): Broadcasts {
   const path = (id: string) => "broadcasts/" + encodeURIComponent(id)
   const control = (action: string) => (id: string) => call("POST", path(id) + action)
   async function send(to: object, variants: Variant | Variant[], options: BroadcastOptions = {}): Promise<string> {
     // The request is retried, so it always has an idempotency key.
-    const { bestTime, at, once = await newKey(), ...more } = options
-    // JSON makes null of an invalid date and of NaN, which would mean at once. As text, the node refuses them.
-    const time = at != null && Number.isNaN(+at) ? String(at) : at
-    const body = { ...more, ...to, variants: [variants].flat(), best_time: bestTime, at: time }
+    const { bestTime, at, once = await newKey(), ...more } = checkOptions(options, OPTIONS)
+    if (WITHOUT_ZONE.test(`${at}`)) throw badRequest(`the time ${at} has no zone: give a Date`)
+    const body = { ...more, ...to, variants: [variants].flat(), best_time: bestTime, at }
     return (await call("POST", "broadcasts", body, { headers: { "idempotency-key": once } })).id
   }
   return {

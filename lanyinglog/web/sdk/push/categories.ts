@@ -1,20 +1,22 @@
 /** `client.categories`. It calls the routes under `/v1/push/categories`, and changes need a key with --admin. */
+import { checkOptions } from "../errors.js"
 import { type Call, pathOf } from "./broadcasts.js"
 
 /** What providers call a category, by their kind or name, such as `{ vivo: { category: "ORDER" } }`. */
 type VendorSettings<Value> = Record<string, Record<string, Value>>
+/** The rules to change. One that is omitted stays as it is, and null clears it. */
 export interface CategoryRules {
   /** Wakes each user at most this often, such as `"2/day"`. */
-  cap?: string
+  cap?: string | null
   /** The hours in which no device is woken, such as `"22:00-08:00"`, on each user's clock. */
-  quiet?: string | [string, string]
-  /** The time zone of users who have none. The default is UTC. */
-  zone?: string
+  quiet?: string | [string, string] | null
+  /** The time zone of users who have none. Quiet hours need it. */
+  zone?: string | null
   /** Whether only users who have consented get it. */
-  optIn?: boolean
+  optIn?: boolean | null
   /** Wakes users in their own quiet hours too, as a login code must. */
-  ignoreQuiet?: boolean
-  vendor?: VendorSettings<string | number>
+  ignoreQuiet?: boolean | null
+  vendor?: VendorSettings<string | number> | null
 }
 export interface Category {
   name: string
@@ -26,7 +28,7 @@ export interface Category {
   vendor?: VendorSettings<string>
 }
 export interface Categories {
-  /** Replaces all rules of the category. */
+  /** Creates the category, or changes the given rules of it. */
   set(name: string, rules?: CategoryRules): Promise<Category>
   list(): Promise<Category[]>
   /** Removes the category's rules, and resolves to whether it had been set. */
@@ -36,8 +38,10 @@ export interface Categories {
 export function categories(call: Call): Categories {
   const path = (name: string) => pathOf("categories", name)
   return {
-    set: async (name, { optIn, ignoreQuiet, ...rules } = {}) =>
-      call("PUT", path(name), { opt_in: optIn, ignore_quiet: ignoreQuiet, ...rules }),
+    set: async (name, rules = {}) => {
+      const { optIn, ignoreQuiet, ...more } = checkOptions(rules, "cap quiet zone optIn ignoreQuiet vendor")
+      return call("PUT", path(name), { opt_in: optIn, ignore_quiet: ignoreQuiet, ...more })
+    },
     list: async () => (await call("GET", "categories")).categories,
     remove: async (name) => (await call("DELETE", path(name))).found,
   }

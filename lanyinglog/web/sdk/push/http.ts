@@ -1,5 +1,6 @@
 /** Requests to the routes under `/v1/push/`, at whichever node answers. Every such request is safe to repeat. */
 import { LanyingError, type Outcome } from "../errors.js"
+import { isRecord, toJson } from "../json.js"
 import { newFailure } from "../network/failure.js"
 import { NO_ANSWER, newCanceller, now, onOnline, sendHttp } from "../platform/platform.js"
 import type { Canceller, HttpResponse, Signal } from "../platform/types.js"
@@ -43,13 +44,13 @@ async function errorOf(response: HttpResponse): Promise<LanyingError> {
     : new LanyingError("unavailable", `${response.url} answered ${response.status}`, "unknown")
 }
 
-/**
- * A replacer for JSON that turns a Map into an object, and a Set or an iterator into an array. JSON would make `{}` of
- * each, and so of a list of users an empty one.
- */
-function withCollections(_key: string, value: any): unknown {
-  if (value instanceof Map) return Object.fromEntries(value)
-  return value instanceof Set || (value?.next && value[Symbol.iterator]) ? [...value] : value
+/** Copies `value`, with an object for each Map, and an array for each Set or iterator, as a list of users may be. */
+function withCollections(value: any): unknown {
+  if (value instanceof Map) return withCollections(Object.fromEntries(value))
+  if (Array.isArray(value) || value instanceof Set || (value?.next && value[Symbol.iterator]))
+    return Array.from(value, withCollections)
+  if (!isRecord(value) || typeof value.toJSON === "function") return value
+  return Object.fromEntries(Object.entries(value).map(([key, entry]) => [key, withCollections(entry)]))
 }
 
 /**
@@ -139,7 +140,7 @@ export class Http {
   ): Promise<Result> {
     const deadline = now() + timeout
     const leftS = () => deadline - now()
-    const text = JSON.stringify(body, withCollections)
+    const text = body === undefined ? body : toJson(withCollections(body))
     let outcome: Outcome = "definite"
     const { servers } = this.context
     const { link, tokens } = servers

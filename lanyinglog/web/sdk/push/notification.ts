@@ -1,10 +1,10 @@
 /** The message that sends a notification. It follows format/notifications.py, and a test compares the two. */
 import { type MessageOptions, type Payload, topicToken } from "../batch.js"
 import { toBytes } from "../codec.js"
-import { badRequest } from "../errors.js"
+import { badRequest, checkOptions } from "../errors.js"
+import { toJson } from "../json.js"
 import { PRINTABLE, WORD } from "../platform/platform.js"
 import type { Ack } from "../producer/publisher.js"
-import { checkOptions } from "../rows.js"
 
 /** A button of a notification. */
 export interface Action {
@@ -67,7 +67,8 @@ const areActions = (all: Action[]) =>
   all.length <= 3 &&
   all.every((action, at) => action && isAction(action) && all.findIndex(({ id }) => id === action.id) === at)
 
-const OPTIONS =
+/** @internal */
+export const NOTIFY_OPTIONS =
   "body url data category collapse ttl wakeAfter template args badge image sound actions silent overrides providers"
 
 /**
@@ -80,7 +81,8 @@ export function notification(
   given: NotifyOptions = {},
 ): [topic: string, payload: Payload, options?: MessageOptions] {
   const [title, options] = isObject(titleOrOptions) ? ["", titleOrOptions as NotifyOptions] : [titleOrOptions, given]
-  checkOptions(options, OPTIONS.split(" "))
+  if (options !== given) checkOptions(given)
+  checkOptions(options, NOTIFY_OPTIONS)
   const { wakeAfter, silent, ...more } = options
   const { body, url, data, category, collapse, ttl, template, args, badge, image, sound, actions, providers } = more
   // A false `silent` is left out, so that equal notifications have equal payloads.
@@ -113,7 +115,7 @@ export function notification(
   // an upgrade would notify twice.
   const isNew = title && [badge, image, sound, actions, more.overrides, providers].some((field) => field != null)
   const guarded = isNew && { title: { needs: "a newer pusher", text: title } }
-  return ["$push.notify", toBytes(JSON.stringify({ user, ...fields, ...guarded })), { key: topicToken(user) }]
+  return ["$push.notify", toBytes(toJson({ user, ...fields, ...guarded })), { key: topicToken(user) }]
 }
 
 export const notificationId = (ack: Ack) => ack.timestamp.toString(16).padStart(16, "0")

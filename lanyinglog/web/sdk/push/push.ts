@@ -2,6 +2,7 @@
  * `client.push`: the devices, inbox and preferences of the token's user. Its work is done by a second file, which is
  * loaded on first use, so that pages without push do not pay for it.
  */
+import { checkOptions } from "../errors.js"
 import { askToNotify, newCanceller } from "../platform/platform.js"
 import type { Canceller } from "../platform/types.js"
 import type * as Bundle from "./bundle.js"
@@ -78,6 +79,7 @@ export class Push {
    * Returns the device's id. Call it from a click at first, and on each later visit, because subscriptions expire.
    */
   async enable(options: EnableOptions = {}): Promise<string> {
+    checkOptions(options, "provider serviceWorker timeout")
     await askToNotify() // before anything else is awaited: browsers ask only right after a click
     const [bundle, http] = await this._load()
     return bundle.enable(http, options)
@@ -85,6 +87,7 @@ export class Push {
 
   /** Unsubscribes this browser and removes its registration. Call it when the user signs out, with the `provider` of `enable`. */
   async disable(options: DisableOptions = {}): Promise<void> {
+    checkOptions(options, "provider timeout")
     const [bundle, http] = await this._load()
     return bundle.disable(http, options)
   }
@@ -94,11 +97,12 @@ export class Push {
    * that token changes. The `secret` lets the app report and sign out after the user's session has ended. Unless
    * `applied`, no pusher has stored it yet. Until one has, sign out with the user's token.
    */
-  register(
+  async register(
     provider: string,
     token: string,
-    { zone, language, timeout }: { zone?: string; language?: string; timeout?: number } = {},
+    options: { zone?: string; language?: string; timeout?: number } = {},
   ): Promise<{ device: string; secret: string; applied: boolean; warnings?: string[] }> {
+    const { zone, language, timeout } = checkOptions(options, "zone language timeout")
     return this.callHttp("PUT", "devices", { provider, token, zone, language }, { timeout })
   }
   /** Reports what became of the notification `id`. `action` is the id of the button that opened it. */
@@ -107,10 +111,12 @@ export class Push {
     status: "delivered" | "confirmed" | "opened",
     options?: DeviceOptions & { action?: string },
   ): Promise<void> {
+    checkOptions(options, "action secret timeout")
     await this.callHttp("POST", "receipts", { id, status, action: options?.action }, options)
   }
   /** Removes `device`, if it is still the user's. Call it when the user signs out. */
   async unregister(device: string, options?: DeviceOptions): Promise<void> {
+    checkOptions(options, "secret timeout")
     await this.callHttp("DELETE", "devices?device=" + encodeURIComponent(device), undefined, options).catch((error) => {
       if (!options?.secret || error.code !== "bad_token") throw error // a secret ends with its registration
     })
@@ -127,11 +133,11 @@ export class Push {
     return (await this.callHttp("GET", "devices")).devices
   }
   /** For administrators: brings up to 1,000 devices from another system. Known ones stay, unless `overwrite`. */
-  importDevices(
+  async importDevices(
     devices: ImportedDevice[],
     options?: { overwrite?: boolean },
   ): Promise<{ imported: number; known: number }> {
-    return this.callHttp("POST", "devices/import", { ...options, devices })
+    return this.callHttp("POST", "devices/import", { ...checkOptions(options, "overwrite"), devices })
   }
   /** The decisions about notification `id`, and what became of it. */
   why(id: string): Promise<{ summary: string; steps: { at: number; status: string; reason: string | null }[] }> {
@@ -140,6 +146,7 @@ export class Push {
 
   /** The entries of the inbox, newest first, including those that are read. It marks none as read. */
   async notifications(options: NotificationsOptions = {}): Promise<ListedEntry[]> {
+    checkOptions(options, "timeout")
     const [bundle, http] = await this._load()
     return bundle.listInbox(http, options)
   }
@@ -158,6 +165,7 @@ export class Push {
 
   /** Yields what is unread, oldest first, and then what arrives, until the loop is left, or it or the client is closed. */
   inbox(options: InboxOptions = {}): AsyncGenerator<InboxEntry, void, undefined> & { close(): void } {
+    checkOptions(options, "timeout signal onCurrent onRemoved")
     const closed = newCanceller()
     const close = () => closed.abort()
     const entries = this._followInbox(options, closed)

@@ -1,4 +1,5 @@
 /** `client.templates`. It calls the routes under `/v1/push/templates`. Changes need a key with --admin. */
+import { checkOptions } from "../errors.js"
 import { type Call, pathOf } from "./broadcasts.js"
 
 /** The texts in one language, with placeholders like `{order}`. `actions` has titles for buttons, by their ids. */
@@ -39,11 +40,14 @@ const withoutWarnings = ({ warnings, ...template }: Template & { warnings?: stri
 export function templates(call: Call): Templates {
   const path = (name: string) => pathOf("templates", name)
   return {
-    set: async (name, languages, { vendorIds, ...more } = {}) =>
-      withoutWarnings(await call("PUT", path(name), { vendor_ids: vendorIds, ...more, languages })),
+    set: async (name, languages, options = {}) => {
+      const { vendorIds, ...more } = checkOptions(options, "default vendorIds")
+      return withoutWarnings(await call("PUT", path(name), { vendor_ids: vendorIds, ...more, languages }))
+    },
     get: async (name) => call("GET", path(name)),
     list: async () => (await call("GET", "templates")).templates,
     remove: async (name) => (await call("DELETE", path(name))).found,
-    preview: async (name, options = {}) => call("POST", path(name) + "/preview", options),
+    preview: async (name, options = {}) =>
+      call("POST", path(name) + "/preview", checkOptions(options, "args language")),
   }
 }

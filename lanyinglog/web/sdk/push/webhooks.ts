@@ -1,4 +1,5 @@
 /** `client.webhooks`: manages webhooks through the HTTP gateway (docs/webhooks.md). Changes need an administrator. */
+import { checkOptions } from "../errors.js"
 import type { Push } from "./push.js"
 import type { RequestOptions } from "./http.js"
 
@@ -57,7 +58,11 @@ export interface WebhookAttempt {
   pusher: string
 }
 
-const asSent = ({ requestTimeout, ...others }: WebhookSettings = {}) => ({ ...others, request_timeout: requestTimeout })
+/** Returns the settings as the route names them. The call also has the options `others`. */
+function asSent(settings: WebhookSettings = {}, others: string): object {
+  const { requestTimeout, ...more } = checkOptions(settings, `concurrency rate requestTimeout headers ${others}`)
+  return { ...more, request_timeout: requestTimeout }
+}
 
 export class Webhooks {
   /** @internal */
@@ -69,7 +74,9 @@ export class Webhooks {
 
   /** Sends the messages that match `filter` to `url`. Resolves to the secret, which is never shown again. */
   async add(name: string, url: string, filter: string | string[], options?: WebhookOptions): Promise<string> {
-    return (await this._push.callHttp("POST", "webhooks", { name, url, filter, ...asSent(options) })).secret
+    return (
+      await this._push.callHttp("POST", "webhooks", { name, url, filter, ...asSent(options, "start hold backoff") })
+    ).secret
   }
   async list(): Promise<WebhookInfo[]> {
     return (await this._push.callHttp("GET", "webhooks")).webhooks
@@ -88,14 +95,15 @@ export class Webhooks {
   }
   /** Changes the given settings, and leaves the others. */
   async set(name: string, changes: WebhookSettings & { url?: string }): Promise<void> {
-    await this._request("PUT", name, "", asSent(changes))
+    await this._request("PUT", name, "", asSent(changes, "url"))
   }
   /** Tries the waiting messages now. Resolves to the number that waited for a retry. */
   async retry(name: string): Promise<number> {
     return (await this._request("POST", name, "/retry")).retried
   }
   /** The recent attempts, newest first: of all messages, or of those with this `seq` or in this `log`. */
-  async attempts(name: string, { seq, log }: { seq?: number; log?: string } = {}): Promise<WebhookAttempt[]> {
+  async attempts(name: string, options: { seq?: number; log?: string } = {}): Promise<WebhookAttempt[]> {
+    const { seq, log } = checkOptions(options, "seq log")
     const query = Object.entries({ seq, log }).filter(([, value]) => value !== undefined) as string[][]
     const pairs = query.map((pair) => pair.map(encodeURIComponent).join("="))
     return (await this._request("GET", name, `/attempts?${pairs.join("&")}`)).attempts
@@ -110,7 +118,8 @@ export class Webhooks {
    * Replaces the webhook's secret, and resolves to the new one. For `overlap` seconds, requests are signed with the old
    * one too.
    */
-  async rotate(name: string, { overlap = 86_400 } = {}): Promise<string> {
+  async rotate(name: string, options: { overlap?: number } = {}): Promise<string> {
+    const { overlap = 86_400 } = checkOptions(options, "overlap")
     return (await this._request("POST", name, `/rotate?overlap=${overlap}`)).secret
   }
   async remove(name: string): Promise<void> {

@@ -60,7 +60,11 @@ const NO_TABLE = constantStore<TableSnapshot>({ ...NO_FEED, rows: [], isLoaded: 
  * Creates a user's session, with the `connect` of either build of the client. The client is open while any of the
  * stores has a listener.
  */
-export function createSession(connect: Connect, { servers, user, token, storage, platform }: SessionOptions): Session {
+export function createSession(connect: Connect, options: SessionOptions): Session {
+  const { servers, user, token, storage, platform, ...others } = options
+  const [unknown] = Object.keys(others)
+  if (unknown)
+    throw storeError("bad_request", `unknown option ${unknown}: a session has servers, user, token, storage, platform`)
   if (!user || typeof user !== "string") throw storeError("bad_request", "user must be the name of the signed-in user")
   if (typeof token !== "function") throw storeError("bad_request", "token must be a function that returns a token")
   if (storage && typeof storage.key !== "function")

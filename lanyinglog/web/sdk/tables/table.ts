@@ -1,9 +1,9 @@
 /** `Table`: the newest value for each key. Changes are published like messages, and any node answers reads. */
-import type { Draft, Payload } from "../batch.js"
+import { type Draft, type Payload, keptHeaders } from "../batch.js"
 import { type Condition, conditionOf, incrementOf } from "../conditions.js"
 import { Kind } from "../network/connection.js"
 import { HAS_BEGUN, Need, type Servers, hasBegun, isPermanent } from "../network/discovery.js"
-import { LanyingError, badRequest, optionsObject } from "../errors.js"
+import { LanyingError, badRequest, checkList, checkOptions } from "../errors.js"
 import type { Ack } from "../producer/publisher.js"
 import type { RowReader } from "./row_reader.js"
 import {
@@ -14,12 +14,14 @@ import {
   type RowPage,
   changeDraft,
   checkKey,
-  checkOptions,
   compareKeys,
   tableTopic,
 } from "../rows.js"
 import type { RowUpdates } from "./updates.js"
 import { Watch, type WatchOptions } from "./watch.js"
+
+/** What the function of `Table.update` returns to delete the row. */
+export const DELETE: unique symbol = Symbol.for("lanyinglog.DELETE")
 
 export interface WriteOptions {
   /** Throws `Conflict`, and changes nothing, unless the row has this seq, or for 0 does not exist. */
@@ -58,11 +60,13 @@ export class Table {
 
   /** Sets the row of `key`. It is durable, ordered and retried as in `publish`, with the same errors. */
   async put(key: string, value: Payload, options?: PutOptions & WriteOptions): Promise<Ack> {
+    checkOptions(options, "headers ifSeq timeout")
     return this._change({ table: this.name, key, value, headers: options?.headers }, options)
   }
 
   /** Deletes the row of `key`, if there is one. */
   async delete(key: string, options?: WriteOptions): Promise<Ack> {
+    checkOptions(options, "ifSeq timeout")
     return this._change({ table: this.name, key, delete: true }, options)
   }
 
@@ -78,7 +82,7 @@ export class Table {
   increment(key: string, by?: number, options?: IncrementOptions): Promise<number>
   increment(key: string, by: bigint, options?: IncrementOptions): Promise<bigint>
   async increment(key: string, by?: number | bigint, options: IncrementOptions = {}): Promise<number | bigint> {
-    const { timeout = this._timeout, ...floor } = optionsObject(options, "min")
+    const { timeout = this._timeout, ...floor } = checkOptions(options, "min timeout")
     const [draft, increment] = incrementOf(this.name, key, by, floor)
     const [ack] = await this._publish([draft], { timeout }, [increment])
     try {
@@ -97,27 +101,32 @@ export class Table {
 
   /**
    * Sets the row to `change(row)`, and starts again if another writer comes in between. `change` gets null if there is
-   * no row, and returns null to delete it. It may be called several times. If it throws, nothing is written. Throws
-   * `Conflict` if no attempt wins within `timeout`. A client's updates of one row take turns.
+   * no row, and returns `DELETE` to delete it. It may be called several times. If it throws, or returns undefined or
+   * null, nothing is written. The row keeps its headers, unless `headers` replaces them. Throws `Conflict` if no attempt
+   * wins within `timeout`. A client's updates of one row take turns.
    */
   async update(
     key: string,
-    change: (row: Row | null) => Payload | null | Promise<Payload | null>,
+    change: (row: Row | null) => Payload | typeof DELETE | Promise<Payload | typeof DELETE>,
     options: PutOptions & { timeout?: number } = {},
   ): Promise<Ack> {
-    checkOptions(options, ["headers", "timeout"])
-    const { headers } = options
+    checkOptions(options, "headers timeout")
     return this._updates.run(this, key, options.timeout, async (row) => {
       const value = await change(row)
+      if (value == null)
+        throw new TypeError(`the function of update returned ${value}: return the new value, or DELETE`)
       const subject = { table: this.name, key }
-      const draft = changeDraft(value === null ? { ...subject, delete: true } : { ...subject, value, headers })
+      let write: Change = { ...subject, delete: true }
+      if (value !== DELETE)
+        write = { ...subject, value, headers: options.headers ?? keptHeaders(row?.headers ?? {}, value) }
+      const draft = changeDraft(write)
       return async (publish) => (await publish([draft], [{ ...subject, seq: row?.seq ?? 0 }]))[0]
     })
   }
 
   /** Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay. */
   async drop(options: { timeout?: number } = {}): Promise<number> {
-    checkOptions(options, ["timeout"])
+    checkOptions(options, "timeout")
     const failing = this._servers._failFast(Need.write)
     if (failing) return failing
     const step = { ...options, [HAS_BEGUN]: true }
@@ -152,8 +161,7 @@ export class Table {
 
   /** Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. */
   async getMany(keys: Iterable<string>, options: ReadOptions = {}): Promise<Map<string, Row>> {
-    if (typeof keys === "string") throw badRequest("keys must be a list: for one key, use get")
-    const left = Array.from(new Set(keys), (key) => checkKey(key)).sort(compareKeys)
+    const left = Array.from(new Set(checkList("keys", keys)), (key) => checkKey(key)).sort(compareKeys)
     const [minSeq, timeout] = await this._begin(options)
     const found = new Map<string, Row>()
     while (left.length) {
@@ -172,7 +180,7 @@ export class Table {
     checkKey(after ?? "", 0)
     if (!(Number.isInteger(limit) && limit >= 1 && limit <= ROWS_MAX))
       throw badRequest(`a page has 1 to ${ROWS_MAX} rows, not ${limit}`)
-    const [minSeq, timeout] = await this._begin(options, "after", "limit")
+    const [minSeq, timeout] = await this._begin(options, " after limit")
     return (await this._reader.readPage({ table: this.name, prefix, after, limit, minSeq }, timeout))[0]
   }
 
@@ -188,7 +196,7 @@ export class Table {
 
   /** Yields every current row whose key begins with `prefix`, and then each change. `row.deleted` marks a delete. */
   watch(prefix = "", options: WatchOptions = {}): Watch {
-    checkOptions(options, ["onReset", "timeout"])
+    checkOptions(options, "onReset timeout")
     const { onReset, timeout = this._servers.isWeb ? Infinity : this._timeout } = options
     const isExact = options[Symbol.for("exactKey")]
     return new Watch(this._servers, this._reader, this.name, checkKey(prefix, 0), timeout, onReset, isExact)
@@ -198,8 +206,8 @@ export class Table {
    * Checks the options of a read, and returns the seq that it must include and its timeout. For a linearizable read it
    * asks the leader.
    */
-  private async _begin(options: ReadOptions, ...others: string[]): Promise<[number, number]> {
-    checkOptions(options, ["linearizable", "minSeq", "timeout", ...others])
+  private async _begin(options: ReadOptions, others = ""): Promise<[number, number]> {
+    checkOptions(options, `linearizable minSeq timeout${others}`)
     const { linearizable, minSeq = 0, timeout = this._timeout } = options
     if (!Number.isSafeInteger(minSeq) || minSeq < 0) throw badRequest(`minSeq must be a seq, not ${minSeq}`)
     const failing = !hasBegun(options) && this._servers._failFast(linearizable ? Need.leader : Need.anyNode)
