@@ -212,7 +212,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   }
 
   /** Calls `handle` for each job, up to `concurrency` at a time. See `Job.run`. */
-  async run(handle: (job: Job) => unknown, options: { concurrency?: number } = {}): Promise<void> {
+  async run(handle: (job: Job) => unknown, options: { concurrency?: number | undefined } = {}): Promise<void> {
     const { concurrency = 1 } = checkOptions(options, "concurrency")
     let ends = false
     const work = async () => {

@@ -118,7 +118,7 @@ export class Webhooks {
    * Replaces the webhook's secret, and resolves to the new one. For `overlap` seconds, requests are signed with the old
    * one too.
    */
-  async rotate(name: string, options: { overlap?: number } = {}): Promise<string> {
+  async rotate(name: string, options: { overlap?: number | undefined } = {}): Promise<string> {
     const { overlap = 86_400 } = checkOptions(options, "overlap")
     return (await this._request("POST", name, `/rotate?overlap=${overlap}`)).secret
   }
