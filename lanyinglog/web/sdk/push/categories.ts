@@ -3,8 +3,8 @@ import { checkOptions } from "../errors.js"
 import { type Call, pathOf } from "./broadcasts.js"
 
 /** What providers call a category, by their kind or name, such as `{ vivo: { category: "ORDER" } }`. */
-type VendorSettings<Value> = Record<string, Record<string, Value>>
-/** The rules to change. One that is omitted stays as it is, and null clears it. */
+type VendorSettings = Record<string, Record<string, string>>
+/** The rules to change. One that is omitted stays as it is, null clears it, and false ends a flag. */
 export interface CategoryRules {
   /** Wakes each user at most this often, such as `"2/day"`. */
   cap?: string | null
@@ -13,10 +13,11 @@ export interface CategoryRules {
   /** The time zone of users who have none. Quiet hours need it. */
   zone?: string | null
   /** Whether only users who have consented get it. */
-  optIn?: boolean | null
+  optIn?: boolean
   /** Wakes users in their own quiet hours too, as a login code must. */
-  ignoreQuiet?: boolean | null
-  vendor?: VendorSettings<string | number> | null
+  ignoreQuiet?: boolean
+  /** Changes the named settings of the named providers. Null clears a setting, a provider's settings, or all. */
+  vendor?: Record<string, Record<string, string | number | null> | null> | null
 }
 export interface Category {
   name: string
@@ -25,7 +26,7 @@ export interface Category {
   zone: string
   opt_in: boolean
   ignore_quiet?: boolean
-  vendor?: VendorSettings<string>
+  vendor?: VendorSettings
 }
 export interface Categories {
   /** Creates the category, or changes the given rules of it. */
