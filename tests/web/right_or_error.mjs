@@ -177,16 +177,12 @@ const cases = {
     const racers = Array.from({ length: 20 }, (_, number) => `user${number}`)
     await Promise.all(racers.flatMap((user) => [rooms.add("race", user), rooms.add("race", user, { role: "teacher" })]))
     assert.deepEqual(new Set((await rooms.members("race")).values()), new Set(["teacher"]))
-    await client.batch((batch) => {
-      batch.addToRoom(name, "dora", { role: "speaker" })
-      batch.removeFromRoom(name, "cem")
-      batch.addToRoom(name, ["anna", "cem", "dora", "eva"])
-    })
-    assert.deepEqual(await roles(), { anna: "teacher", ben: "", cem: "", dora: "speaker", eva: "" })
-    await client.publish(name, "join")
-    const jobs = client.work(name, name)
-    await jobs.transaction((await jobs.next()).value, (result) => result.addToRoom(name, ["anna", "finn"]))
-    assert.deepEqual([(await rooms.of("anna")).get(name), (await rooms.of("finn")).get(name)], ["teacher", ""])
+    const addInBatch = (...given) => client.batch((batch) => batch.addToRoom(name, ...given))
+    await assert.rejects(addInBatch(["dora", "anna"]), { code: "conflict" })
+    await addInBatch("eva")
+    assert.deepEqual(await roles(), { anna: "teacher", ben: "", cem: "", eva: "" })
+    await addInBatch("anna", { role: "" })
+    assert.equal((await roles()).anna, "")
   },
 
   async count() {

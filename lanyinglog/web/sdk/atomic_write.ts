@@ -5,7 +5,7 @@ import { badRequest, checkOptions } from "./errors.js"
 import type { Job } from "./consumer/job.js"
 import { type NotifyOptions, notification } from "./push/notification.js"
 import { type ReplyOptions, replyDraft } from "./replies.js"
-import { type RoleOptions, type Rooms, type Users, membershipDrafts } from "./rooms.js"
+import { type RoleOptions, type Users, isNoMember, listOf, membershipDrafts } from "./rooms.js"
 import { type PutOptions, changeDraft } from "./rows.js"
 
 interface AtomicWrite {
@@ -17,7 +17,10 @@ interface AtomicWrite {
   increment(table: string, key: string, by?: number | bigint, options?: { min?: number | bigint }): void
   delete(table: string, key: string): void
   notify(user: string, title: string, options?: NotifyOptions): void
-  /** Adds what `rooms.add` does, as two messages for each user. Without a role, it adds none for a member. */
+  /**
+   * Makes `users` members, with two messages for each. Without a role, each adds the condition that the user is no
+   * member yet, so that no role is lost. The role `""` makes plain members in any case.
+   */
   addToRoom(room: string, users: Users, options?: RoleOptions): void
   /** Adds what `rooms.remove` does, as two messages for each user. They get no later message of this batch. */
   removeFromRoom(room: string, users: Users): void
@@ -38,11 +41,7 @@ export interface Transaction extends AtomicWrite {
 }
 
 /** Calls `make`, and returns what it has added. To add more afterwards throws, because it would be lost. */
-export async function collect(
-  make: (write: Batch & Transaction) => unknown,
-  rooms: Rooms,
-  timeout?: number,
-): Promise<[Draft[], Condition[]]> {
+export async function collect(make: (write: Batch & Transaction) => unknown): Promise<[Draft[], Condition[]]> {
   const drafts: Draft[] = []
   const conditions: Condition[] = []
   let isOpen = true
@@ -66,8 +65,11 @@ export async function collect(
       delete: (table, key, options?: object) =>
         append(drafts, changeDraft({ ...checkOptions(options), table, key, delete: true })),
       notify: (...message) => add(...notification(...message)),
-      addToRoom: (room, users, options = {}) =>
-        membershipDrafts(room, users, options).forEach((draft) => append(drafts, draft)),
+      addToRoom: (room, users, options = {}) => {
+        const names = listOf(users)
+        for (const draft of membershipDrafts(room, names, options)) append(drafts, draft)
+        if (options.role == null) for (const user of names) append<Condition>(conditions, isNoMember(room, user))
+      },
       removeFromRoom: (room, users, options?: object) => {
         checkOptions(options)
         for (const draft of membershipDrafts(room, users)) append(drafts, draft)
@@ -78,6 +80,5 @@ export async function collect(
   } finally {
     isOpen = false
   }
-  if (drafts.some((draft) => draft._unlessRow)) return [await rooms._keepRoles(drafts, timeout), conditions]
   return [drafts, conditions]
 }

@@ -70,8 +70,6 @@ export interface Draft {
   headers: Uint8Array | null
   /** The headers that are stored if the batch has no room for the content type of text. */
   untyped?: Uint8Array | null
-  /** For a membership without a role: the key of the row whose presence makes this message needless. */
-  _unlessRow?: string
   /** An upper bound on its encoded size. */
   bytes: number
 }

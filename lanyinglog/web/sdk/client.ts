@@ -285,7 +285,7 @@ export class Client {
   /** Publishes what `make` adds as one atomic batch, when it has returned. If it throws, nothing is stored. */
   async batch(make: (batch: Batch) => unknown, options?: CallOptions): Promise<Ack[]> {
     checkOptions(options, "timeout")
-    const [drafts, conditions] = await collect(make, this.rooms, options?.timeout)
+    const [drafts, conditions] = await collect(make)
     return drafts.length || conditions.length ? this._send(drafts, options, conditions) : []
   }
 
@@ -446,7 +446,7 @@ export class Client {
    */
   work(group: string, filter?: string | string[], options: WorkOptions = {}): Jobs {
     checkOptions(options, "mode start credit hold ackTimeout maxDeliver backoff timeout")
-    return new Jobs(this._logs, this.rooms, group, filter, options, this._timeout, this._only)
+    return new Jobs(this._logs, group, filter, options, this._timeout, this._only)
   }
 
   /** Changes the given options of a consumer group, which keeps its progress and its workers. */
@@ -482,14 +482,10 @@ export class Client {
     checkOptions(options, "timeout")
     return this._updates.run(this.table(table), key, options.timeout, async (row) => {
       let result: T
-      const [drafts, conditions] = await collect(
-        async (batch) => {
-          batch.requireRow(table, key, row?.seq ?? 0)
-          result = await fill(row, batch)
-        },
-        this.rooms,
-        options.timeout,
-      )
+      const [drafts, conditions] = await collect(async (batch) => {
+        batch.requireRow(table, key, row?.seq ?? 0)
+        result = await fill(row, batch)
+      })
       return async (publish) => {
         if (drafts.length) await publish(drafts, conditions)
         return result

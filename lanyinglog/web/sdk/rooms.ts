@@ -1,9 +1,9 @@
 /** `client.rooms`: who is in which room. It follows format/rooms.py, which describes the rows. */
 import { type Draft, topicToken } from "./batch.js"
-import { toBytes, toText } from "./codec.js"
+import { toBytes } from "./codec.js"
 import { CONDITIONS_MAX, type Condition, Conflict } from "./conditions.js"
 import { type LanyingError, badRequest, checkOptions, described } from "./errors.js"
-import { type Row, changeDraft, tableTopic } from "./rows.js"
+import { type Row, changeDraft } from "./rows.js"
 import type { Table } from "./tables/table.js"
 import type { Watch, WatchOptions } from "./tables/watch.js"
 
@@ -51,25 +51,28 @@ function checkName(noun: "room" | "user", name: string): string {
 
 const prefixOf = (noun: "room" | "user", name: string) => `${noun}:${[...checkName(noun, name)].length}:${name}:`
 
-const listOf = (users: Users) =>
+export const listOf = (users: Users) =>
   typeof users === "object" && users?.[Symbol.iterator] ? [...users] : [users as string]
 
 /**
  * Builds two messages for each user. They add the users with the role in `options`, or without `options` remove them.
- * Those that add without a role must pass `Rooms._keepRoles`.
  */
 export function membershipDrafts(room: string, users: Users, options?: RoleOptions): Draft[] {
   const prefix = prefixOf("room", room)
   const role = checkOptions(options, "role")?.role ?? ""
   if (!isRole(role)) throw badRequest(`a role has up to 32 ASCII letters, digits, - and _, unlike ${described(role)}`)
   const change = options ? { value: toBytes(JSON.stringify({ role })) } : { delete: true as const }
-  return listOf(users).flatMap((user) => {
-    const keys = [prefixOf("user", user) + room, prefix + user]
-    const drafts = keys.map((key) => changeDraft({ table: ROOMS_TABLE, key, ...change }))
-    if (options && options.role == null) for (const draft of drafts) draft._unlessRow = prefix + user
-    return drafts
-  })
+  return listOf(users)
+    .flatMap((user) => [prefixOf("user", user) + room, prefix + user])
+    .map((key) => changeDraft({ table: ROOMS_TABLE, key, ...change }))
 }
+
+/** The condition that `user` is no member of `room`. It keeps an addition without a role from taking one away. */
+export const isNoMember = (room: string, user: string) => ({
+  table: ROOMS_TABLE,
+  key: prefixOf("room", room) + user,
+  seq: 0,
+})
 
 /**
  * Returns the membership that `row` stores, or undefined if it is none. A program that writes the table itself can
@@ -123,43 +126,27 @@ export class Rooms {
    */
   async add(room: string, users: Users, options: RoleOptions & { timeout?: number } = {}): Promise<void> {
     const { role, timeout } = checkOptions(options, "role timeout")
-    const drafts = membershipDrafts(room, users, { role })
+    const names = listOf(users)
+    const drafts = membershipDrafts(room, names, { role }) // this checks all names before anything changes
     if (role != null) return this._change(drafts, { timeout })
-    while (drafts.length) await this._addMissing(drafts.splice(0, 2 * AT_ONCE_MAX), timeout)
+    for (let at = 0; at < names.length; at += AT_ONCE_MAX)
+      await this._addMissing(room, names.slice(at, at + AT_ONCE_MAX), timeout)
   }
 
   /** Adds those who are no members, and requires that they still are none, as far as a batch has room for conditions. */
-  private async _addMissing(drafts: Draft[], timeout?: number): Promise<void> {
+  private async _addMissing(room: string, users: string[], timeout?: number): Promise<void> {
+    const keyOf = (user: string) => isNoMember(room, user).key
     for (let attempt = 1; ; attempt++) {
-      const missing = await this._keepRoles(drafts, timeout)
-      const keys = [...new Set(missing.map((draft) => draft._unlessRow!))].slice(0, CONDITIONS_MAX)
-      const conditions = keys.map((key) => ({ table: ROOMS_TABLE, key, seq: 0 }))
+      const held = await this._table.getMany(users.map(keyOf), { linearizable: true, timeout })
+      const missing = users.filter((user) => !held.has(keyOf(user)))
+      const conditions = missing.slice(0, CONDITIONS_MAX).map((user) => isNoMember(room, user))
       try {
-        if (missing.length) await this._publish(missing, { timeout }, conditions)
+        if (missing.length) await this._publish(membershipDrafts(room, missing, {}), { timeout }, conditions)
         return
       } catch (error) {
         if (!(error instanceof Conflict) || attempt === ADD_ATTEMPTS_MAX) throw error
       }
     }
-  }
-
-  /**
-   * @internal Returns `drafts` without those that add a member without a role. They are left out, because to write the
-   * role that was read could give back one that has just been taken away.
-   */
-  async _keepRoles(drafts: Draft[], timeout?: number): Promise<Draft[]> {
-    const keys = drafts.flatMap((draft) => draft._unlessRow ?? [])
-    if (!keys.length) return drafts
-    const held = new Set((await this._table.getMany(keys, { linearizable: true, timeout })).keys())
-    const topic = tableTopic(ROOMS_TABLE)
-    return drafts.filter((draft) => {
-      if (draft.topic !== topic || !draft.key) return true
-      if (held.has(draft._unlessRow!)) return false
-      // An earlier change in the same batch counts too.
-      if (draft.payload.length) held.add(toText(draft.key))
-      else held.delete(toText(draft.key))
-      return true
-    })
   }
 
   /** Removes one user or several from `room`, if they are members. */

@@ -25,7 +25,6 @@ import { inMicrotask, afterIo, hostAndProcess, randomBytes, realNow as now, IS_M
 import { type Ack, acksOf } from "../producer/publisher.js"
 import { type Backoff, nextTurn, sleep } from "../network/backoff.js"
 import { type Servers, isPermanent } from "../network/discovery.js"
-import type { Rooms } from "../rooms.js"
 import { uncovered } from "../routes.js"
 import { hold } from "../network/socket_limit.js"
 import { TransactionQueue } from "./transaction_queue.js"
@@ -126,7 +125,6 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** @internal */
   constructor(
     private readonly _logs: Logs,
-    private readonly _rooms: Rooms,
     private readonly _group: string,
     filter: string | string[] | undefined,
     { mode, start = "first", credit = 1024, timeout, ...others }: WorkOptions,
@@ -244,7 +242,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     if (isEnded()) throw badRequest("the job is already settled: a transaction acknowledges it")
     for (const given of jobs) given.guarded = given._inTransaction = true
     const commit = async () => {
-      const [drafts, conditions] = await collect(make, this._rooms)
+      const [drafts, conditions] = await collect(make)
       if ((drafts.length || conditions.length) && !isEnded()) {
         const storing = this._transactIf(jobs, drafts, conditions)
         stored = await this._logs._noteWrite(drafts, storing).catch((error) => {

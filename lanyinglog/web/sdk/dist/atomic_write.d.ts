@@ -17,7 +17,10 @@ interface AtomicWrite {
     }): void;
     delete(table: string, key: string): void;
     notify(user: string, title: string, options?: NotifyOptions): void;
-    /** Adds what `rooms.add` does, as two messages for each user. */
+    /**
+     * Makes `users` members, with two messages for each. Without a role, each adds the condition that the user is no
+     * member yet, so that no role is lost. The role `""` makes plain members in any case.
+     */
     addToRoom(room: string, users: Users, options?: RoleOptions): void;
     /** Adds what `rooms.remove` does, as two messages for each user. They get no later message of this batch. */
     removeFromRoom(room: string, users: Users): void;

@@ -41,8 +41,15 @@ export interface Draft {
     /** An upper bound on its encoded size. */
     bytes: number;
 }
+/** Returns `headers`, or none for null. Throws for a `Map` and the like, whose entries would be lost. */
+export declare function checkHeaders(headers?: Headers | null): Headers;
 /** Validates one message. Topic syntax is checked by the node. */
 export declare function draftOf(topic: string, payload: Payload, options?: MessageOptions): Draft;
+/**
+ * Returns the `headers` that a row keeps with its new `value`. Text and JSON each bring their own content type, which
+ * replaces that of the other.
+ */
+export declare function keptHeaders(headers: Headers, value: Payload): Headers;
 export declare function encodeRun(drafts: Draft[]): Uint8Array;
 /** Encodes `drafts` as runs. Adjacent messages of one topic share a run. */
 export declare function encodeRuns(drafts: Draft[]): Uint8Array[];

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 9bbe713deb8912b7 */
+/* lanyinglog, Apache-2.0, sources 4b43464f5a67993c */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -25,7 +25,7 @@ import { type SubscribeOptions, Subscription } from "./consumer/subscription.js"
 import { type ReplyOptions, type RequestOptions } from "./replies.js";
 import { type RoleOptions, type RoomMember, type RoomWatch, Rooms, type RosterChange, roomTopic } from "./rooms.js";
 import { type Change, type PutOptions, Row, type RowPage } from "./rows.js";
-import { type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./tables/table.js";
+import { DELETE, type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./tables/table.js";
 import { type Action, type NotifyOptions, notification } from "./push/notification.js";
 import { Presence, type PresenceChange } from "./presence.js";
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push/push.js";
@@ -163,7 +163,7 @@ export declare class Client {
      * Schedules one message for publication after `delay` seconds, or `at` a given time. It is published exactly once,
      * despite failures. `cancelDelayed` withdraws it. One client's messages with the same `at` keep call order.
      */
-    publishLater(topic: string, payload: Payload, { delay, at, timeout, ...more }?: MessageOptions & CallOptions & {
+    publishLater(topic: string, payload: Payload, options?: MessageOptions & CallOptions & {
         delay?: number;
         at?: Date;
     }): Promise<Later>;
@@ -171,7 +171,10 @@ export declare class Client {
     cancelDelayed(later: Later | string): Promise<"cancelled" | "published" | "unknown">;
     /** Lists the pending delayed messages, earliest first. */
     delayed(filter?: string): Promise<DelayedMessage[]>;
-    /** Subscribes to the matching topics: no gaps or duplicates across failovers, and in order within each log. */
+    /**
+     * Subscribes to the matching topics: no gaps or duplicates across failovers, and in order within each log. At `new`,
+     * it gets all that this client publishes after this call, and all that others publish after `ready`.
+     */
     subscribe(filter?: string | string[], options?: SubscribeOptions): Subscription;
     /**
      * Watches the users who subscribe to `topic`: who is online, and then each change. `timeout` is the seconds without a
@@ -183,7 +186,10 @@ export declare class Client {
      * has `more`. Throws `bad_request` if the filters span logs, and `rewound` if a restore has replaced `before`.
      */
     history(filter?: string | string[], options?: HistoryOptions): Promise<HistoryPage>;
-    /** Counts the matching messages after the seq `after`, and stops at `limit` (100). */
+    /**
+     * Counts the matching messages after the seq `after`. A count that equals `limit` has stopped there. Without a limit
+     * it is exact, and throws `bad_request` from 100,000 messages on.
+     */
     count(filter?: string | string[], options?: CountOptions & {
         after?: number;
     }): Promise<number>;
@@ -225,9 +231,9 @@ export declare class Client {
     private _askIn;
     /** Checks the connections, and retries at once. Call it when a React Native app is active or online again. */
     wake(): void;
-    /** Closes all connections, subscriptions and workers, without flushing. */
+    /** Closes all connections, subscriptions and workers. Each call that is under way rejects, so await publishes first. */
     close(): void;
 }
 export { Conflict, LanyingError, UnverifiableCondition };
-export { Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken };
+export { DELETE, Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken };
 export type { Ack, Action, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Categories, Category, CategoryRules, Change, ClientState, Condition, CountOptions, Device, DisableOptions, EnableOptions, NodeFailure, FailureKind, ImportedDevice, GroupOptions, Headers, HistoryOptions, HistoryPage, InboxEntry, InboxOptions, ListedEntry, LogInfo, MessageOptions, MiniProgram, NotificationsOptions, NotifyOptions, Outcome, Payload, PlaceStorage, Preferences, Presence, PresenceChange, Push, PutOptions, IncrementOptions, ReadOptions, ReplyOptions, RequestOptions, RoleOptions, RoomMember, RosterChange, RoomWatch, Rooms, RowPage, StartOption, StateName, SubscribeOptions, Template, Templates, TlsOptions, Transaction, Translation, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };

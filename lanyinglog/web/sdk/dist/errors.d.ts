@@ -22,14 +22,15 @@ export declare const badRequest: (message: string) => LanyingError;
 export declare const protocolError: (message: string) => LanyingError;
 /** Describes `value` for the text of an error, with its type: `5` and `"5"` would look alike. */
 export declare const described: (value: unknown) => string;
-/** Returns `options` if they are an object. A bare number or text in their place would be ignored. */
-export declare function optionsObject<T>(options: T, name: string): T;
+/**
+ * Returns `options`, or throws unless they are absent or an object with only the `known` names, which spaces separate.
+ * To ignore an option would make a write unconditional, a read stale, or a delayed message due at once.
+ */
+export declare function checkOptions<T>(options: T, known?: string): T;
+/** Returns `list`, or throws unless it is one. A text would count as a list of its letters. */
+export declare function checkList<T>(name: string, list: Iterable<T>): Iterable<T>;
 /** Whether the log has refused a batch because of its conditions. */
 export declare const isRefusal: (error: unknown) => error is LanyingError & {
     hint: string;
 };
-/** Throws if `options` have a condition other than the `known` one. To ignore it would make the write unconditional. */
-export declare function refuseConditions(options: object | undefined, known?: string): void;
 export declare function warnOnce(text: string): void;
-/** Warns once of each option that `call` does not have. It does not throw, because such calls have always worked. */
-export declare function checkOptions(call: string, options: object | undefined, ...known: string[]): void;

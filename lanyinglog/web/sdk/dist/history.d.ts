@@ -21,7 +21,7 @@ export interface HistoryOptions {
     timeout?: number;
 }
 export interface CountOptions {
-    /** The number at which counting stops. */
+    /** The number at which counting stops, so a count that equals it means at least that many. Without it, a count is exact. */
     limit?: number;
     timeout?: number;
 }

@@ -1,6 +1,7 @@
 import type { Draft } from "./batch.js";
 import { type Fields } from "./codec.js";
 import { type Condition } from "./conditions.js";
+import type { NewStart } from "./consumer/new_start.js";
 import { type Credentials, type NodeConnection } from "./network/connection.js";
 import { Servers } from "./network/discovery.js";
 import { LanyingError } from "./errors.js";
@@ -20,6 +21,8 @@ export declare class Logs {
     readonly _reporter: StateReporter;
     /** Called after each change of the routes. */
     readonly listeners: Set<() => void>;
+    /** The subscriptions at `new` that have not begun. */
+    readonly _starts: Set<NewStart>;
     readonly _publishers: Map<string, Publisher>;
     private readonly _others;
     private _lineage;
@@ -39,13 +42,20 @@ export declare class Logs {
     _publisherOf(name: string, overtakes?: boolean): Publisher;
     /** Publishes `drafts` atomically in their log. Each topic keeps call order. Throws at once if they span logs. */
     publish(drafts: Draft[], timeout: number, conditions: Condition[], call?: Call, overtakes?: boolean): Promise<Ack[]>;
+    /** Tells the subscriptions that are starting of a write that has just begun. Returns `stored`. */
+    _noteWrite<T extends Ack[] | null>(drafts: Draft[], stored: Promise<T>): Promise<T>;
+    /**
+     * Gives the subscriptions that are starting a seq in `log`, before a write whose reply can't: a delayed message has
+     * no seq yet, and a repeated batch has an old one. An error is definite, because that write is not sent.
+     */
+    private _fixStarts;
     /**
      * Returns a promise of an error if a write of `drafts` must fail fast, and otherwise nothing. See
      * `Servers._failFast`.
      */
     _failFast(drafts: Draft[]): Promise<never> | undefined;
     /**
-     * Sends a request to the leader of the log that has `topic`, as `Servers.ask` does. Returns that log's name and the
+     * Sends a write to the leader of the log that has `topic`, as `Servers.ask` does. Returns that log's name and the
      * reply.
      */
     askFor(topic: string, kind: number, header: Fields, timeout: number, body: Uint8Array[]): Promise<[string, Fields]>;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 9bbe713deb8912b7 */
+/* lanyinglog, Apache-2.0, sources 4b43464f5a67993c */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

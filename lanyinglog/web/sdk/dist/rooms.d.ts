@@ -14,13 +14,20 @@ export interface RoomMember {
 export type RosterChange = Record<"added" | "changed" | "removed", Map<string, string>>;
 export type Users = string | Iterable<string>;
 export interface RoleOptions {
-    /** The member's role, which replaces any that the member has. The default is the empty role of a plain member. */
+    /** The member's role. Without it, a member keeps the present one. `""` makes a plain member. */
     role?: string;
 }
+export declare const listOf: (users: Users) => string[];
 /**
  * Builds two messages for each user. They add the users with the role in `options`, or without `options` remove them.
  */
 export declare function membershipDrafts(room: string, users: Users, options?: RoleOptions): Draft[];
+/** The condition that `user` is no member of `room`. It keeps an addition without a role from taking one away. */
+export declare const isNoMember: (room: string, user: string) => {
+    table: string;
+    key: string;
+    seq: number;
+};
 /**
  * Fills in `pattern` as a key does: `roomTopic("room.{room}.chat.{sub}", "7.b", "anna")` is `room.7%2Eb.chat.anna`.
  * The pattern may be a topic, a filter or a row's key.
@@ -34,10 +41,15 @@ export declare class Rooms {
     private readonly _table;
     private readonly _publish;
     private readonly _ownUser;
-    /** Makes one user or several members of `room`, or sets their role. */
+    /**
+     * Makes one user or several members of `room`, or sets their role. Without a role it first reads who is a member, and
+     * adds only the others.
+     */
     add(room: string, users: Users, options?: RoleOptions & {
         timeout?: number;
     }): Promise<void>;
+    /** Adds those who are no members, and requires that they still are none, as far as a batch has room for conditions. */
+    private _addMissing;
     /** Removes one user or several from `room`, if they are members. */
     remove(room: string, users: Users, options?: {
         timeout?: number;

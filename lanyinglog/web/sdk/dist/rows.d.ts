@@ -40,8 +40,6 @@ export type Change = {
 });
 /** The topic of the changes to `table`. Throws if the name is invalid. */
 export declare function tableTopic(table: string): string;
-/** Rejects unknown options: a misspelt `linearizable` would silently make a read stale. */
-export declare function checkOptions(options: object, known: string[]): void;
 /**
  * Returns `key` if it is valid, and otherwise throws. A prefix has a `least` length of 0. Lone surrogates are refused,
  * because encoding would merge such keys.

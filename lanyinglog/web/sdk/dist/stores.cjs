@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 9bbe713deb8912b7 */
+/* lanyinglog, Apache-2.0, sources 4b43464f5a67993c */
 
 "use strict";
 var __defProp = Object.defineProperty;
@@ -23,6 +23,18 @@ var __spreadValues = (a, b) => {
   return a;
 };
 var __spreadProps = (a, b) => __defProps(a, __getOwnPropDescs(b));
+var __objRest = (source, exclude) => {
+  var target = {};
+  for (var prop in source)
+    if (__hasOwnProp.call(source, prop) && exclude.indexOf(prop) < 0)
+      target[prop] = source[prop];
+  if (source != null && __getOwnPropSymbols)
+    for (var prop of __getOwnPropSymbols(source)) {
+      if (exclude.indexOf(prop) < 0 && __propIsEnum.call(source, prop))
+        target[prop] = source[prop];
+    }
+  return target;
+};
 var __export = (target, all) => {
   for (var name in all)
     __defProp(target, name, { get: all[name], enumerable: true });
@@ -1404,7 +1416,11 @@ var NO_ROOM = constantStore(__spreadProps(__spreadValues({}, NO_FEED), {
 }));
 var NO_PRESENCE = constantStore(__spreadProps(__spreadValues({}, NO_FEED), { users: [], count: 0 }));
 var NO_TABLE = constantStore(__spreadProps(__spreadValues({}, NO_FEED), { rows: [], isLoaded: false }));
-function createSession(connect, { servers, user, token, storage, platform }) {
+function createSession(connect, options) {
+  const _a = options, { servers, user, token, storage, platform } = _a, others = __objRest(_a, ["servers", "user", "token", "storage", "platform"]);
+  const [unknown] = Object.keys(others);
+  if (unknown)
+    throw storeError("bad_request", `unknown option ${unknown}: a session has servers, user, token, storage, platform`);
   if (!user || typeof user !== "string") throw storeError("bad_request", "user must be the name of the signed-in user");
   if (typeof token !== "function") throw storeError("bad_request", "token must be a function that returns a token");
   if (storage && typeof storage.key !== "function")

@@ -3,7 +3,7 @@ import { checkOptions } from "../errors.js"
 import { type Call, pathOf } from "./broadcasts.js"
 
 /** What providers call a category, by their kind or name, such as `{ vivo: { category: "ORDER" } }`. */
-type VendorSettings = Record<string, Record<string, string>>
+type VendorSettings<Value> = Record<string, Record<string, Value>>
 /** The rules to change. One that is omitted stays as it is, null clears it, and false ends a flag. */
 export interface CategoryRules {
   /** Wakes each user at most this often, such as `"2/day"`. */
@@ -17,7 +17,7 @@ export interface CategoryRules {
   /** Wakes users in their own quiet hours too, as a login code must. */
   ignoreQuiet?: boolean
   /** Changes the named settings of the named providers. Null clears a setting, a provider's settings, or all. */
-  vendor?: Record<string, Record<string, string | number | null> | null> | null
+  vendor?: VendorSettings<string | number | null> | Record<string, null> | null
 }
 export interface Category {
   name: string
@@ -26,7 +26,7 @@ export interface Category {
   zone: string
   opt_in: boolean
   ignore_quiet?: boolean
-  vendor?: VendorSettings
+  vendor?: VendorSettings<string>
 }
 export interface Categories {
   /** Creates the category, or changes the given rules of it. */

@@ -34,12 +34,15 @@ export declare class Job extends Message {
     /** Returns the job to the group unprocessed. This does not count as a failure. */
     release(): void;
     /** Fails the job, which is redelivered after `delay` seconds: by default 1 s, growing with each failure. */
-    fail(reason?: string, { delay }?: {
+    fail(reason?: string, options?: {
         delay?: number;
     }): void;
     /** Makes the message a dead letter at once, without retries. */
     reject(reason?: string): void;
-    /** Calls `handle`, then acknowledges the job. If it throws, the error is logged and the job fails. */
+    /**
+     * Calls `handle`, then acknowledges the job. If it throws, the job fails. The error is then logged, or inside another
+     * `run` or a transaction of this job, thrown again.
+     */
     run(handle: (job: this) => unknown): Promise<void>;
     private _logError;
 }

@@ -13,6 +13,7 @@ export declare class LogSubscription {
     private readonly _timeout;
     private readonly _toLast;
     private readonly _onMove;
+    private readonly _seqOfNew?;
     /** Whether the start is fixed, so that later messages of other logs are newer than the subscription. */
     hasBegun: boolean;
     _isClosed: boolean;
@@ -42,9 +43,9 @@ export declare class LogSubscription {
     private _at;
     /**
      * Begins to subscribe at `_cursor`. With `_toLast`, it ends at the newest message. `_onMove` is called whenever
-     * `place` may have changed.
+     * `place` may have changed. `_seqOfNew` chooses the start for "new", given the leader's last seq.
      */
-    constructor(_servers: Servers, _cursor: Cursor, _timeout: number, _toLast?: boolean, _onMove?: () => void);
+    constructor(_servers: Servers, _cursor: Cursor, _timeout: number, _toLast?: boolean, _onMove?: () => void, _seqOfNew?: ((lastSeq: number, wanted: () => boolean) => Promise<number>) | undefined);
     /** Resolves when the start position is fixed. Every message published after that is received. */
     ready(): Promise<void>;
     /**

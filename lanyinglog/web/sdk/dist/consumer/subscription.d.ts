@@ -30,6 +30,9 @@ export declare class Subscription implements AsyncIterableIterator<Message> {
     /** Resolves when the saved place is loaded. It exists only if the storage is asynchronous. */
     private readonly _loading;
     private _saved;
+    /** The error of an asynchronous storage, which the next read throws. */
+    private _saveFailure;
+    private readonly _newStart;
     private readonly _timeout;
     /** If `start` is a place, its part for each log. */
     private _places;
@@ -54,8 +57,9 @@ export declare class Subscription implements AsyncIterableIterator<Message> {
     /** Opens and closes sources, so that they are those of the filters' logs. */
     private _followRoutes;
     private _add;
+    private _onMove;
     private _prepare;
-    /** Resolves when the start position is fixed in every log. Every message published after that is received. */
+    /** Resolves when the start position is fixed in every log. Every message that any client publishes after that is received. */
     ready(): Promise<void>;
     /** The seq to resume from, if the subscription has one log. All matching messages below it have been returned. */
     get nextSeq(): number;
@@ -68,6 +72,7 @@ export declare class Subscription implements AsyncIterableIterator<Message> {
     get place(): string;
     private get _place();
     private _save;
+    private _onSaveFailure;
     [Symbol.asyncIterator](): this;
     next(): Promise<IteratorResult<Message, undefined>>;
     return(): Promise<IteratorResult<Message, undefined>>;

@@ -91,12 +91,12 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
      * batches shrink, and they grow again with each success. Neither applies if `splitAfter` is null, or to a job that
      * this worker has failed with a `delay`, or in a batch of which another job succeeded.
      */
-    nextBatch(limit?: number, { splitAfter }?: {
+    nextBatch(limit?: number, options?: {
         splitAfter?: number | null;
     }): Promise<Job[]>;
     return(): Promise<IteratorResult<Job, undefined>>;
     /** Calls `handle` for each job, up to `concurrency` at a time. See `Job.run`. */
-    run(handle: (job: Job) => unknown, { concurrency }?: {
+    run(handle: (job: Job) => unknown, options?: {
         concurrency?: number | undefined;
     }): Promise<void>;
     /**
@@ -104,7 +104,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
      * Returns null if this worker no longer held them all. Each is then done, or is delivered again.
      *
      * If a condition does not hold, it throws `Conflict`, and the jobs stay open: read again and try another transaction,
-     * or end them.
+     * or end them. Any other error fails the jobs. Inside `run` it is thrown, and otherwise the result is null.
      */
     transaction(job: Job | Job[], make: (result: Transaction) => unknown): Promise<Ack[] | null>;
     private _transactIf;

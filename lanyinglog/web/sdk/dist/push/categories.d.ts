@@ -1,19 +1,20 @@
-/** `client.categories`. It calls the routes under `/v1/push/categories`, and changes need a key with --admin. */
 import { type Call } from "./broadcasts.js";
 /** What providers call a category, by their kind or name, such as `{ vivo: { category: "ORDER" } }`. */
 type VendorSettings<Value> = Record<string, Record<string, Value>>;
+/** The rules to change. One that is omitted stays as it is, null clears it, and false ends a flag. */
 export interface CategoryRules {
     /** Wakes each user at most this often, such as `"2/day"`. */
-    cap?: string;
+    cap?: string | null;
     /** The hours in which no device is woken, such as `"22:00-08:00"`, on each user's clock. */
-    quiet?: string | [string, string];
-    /** The time zone of users who have none. The default is UTC. */
-    zone?: string;
+    quiet?: string | [string, string] | null;
+    /** The time zone of users who have none. Quiet hours need it. */
+    zone?: string | null;
     /** Whether only users who have consented get it. */
     optIn?: boolean;
     /** Wakes users in their own quiet hours too, as a login code must. */
     ignoreQuiet?: boolean;
-    vendor?: VendorSettings<string | number>;
+    /** Changes the named settings of the named providers. Null clears a setting, a provider's settings, or all. */
+    vendor?: VendorSettings<string | number | null> | Record<string, null> | null;
 }
 export interface Category {
     name: string;
@@ -25,7 +26,7 @@ export interface Category {
     vendor?: VendorSettings<string>;
 }
 export interface Categories {
-    /** Replaces all rules of the category. */
+    /** Creates the category, or changes the given rules of it. */
     set(name: string, rules?: CategoryRules): Promise<Category>;
     list(): Promise<Category[]>;
     /** Removes the category's rules, and resolves to whether it had been set. */

@@ -60,7 +60,7 @@ export declare class Push {
      * that token changes. The `secret` lets the app report and sign out after the user's session has ended. Unless
      * `applied`, no pusher has stored it yet. Until one has, sign out with the user's token.
      */
-    register(provider: string, token: string, { zone, language, timeout }?: {
+    register(provider: string, token: string, options?: {
         zone?: string;
         language?: string;
         timeout?: number;

@@ -1,4 +1,3 @@
-/** `client.templates`. It calls the routes under `/v1/push/templates`. Changes need a key with --admin. */
 import { type Call } from "./broadcasts.js";
 /** The texts in one language, with placeholders like `{order}`. `actions` has titles for buttons, by their ids. */
 export interface Translation {

@@ -77,7 +77,7 @@ export declare class Webhooks {
     /** Tries the waiting messages now. Resolves to the number that waited for a retry. */
     retry(name: string): Promise<number>;
     /** The recent attempts, newest first: of all messages, or of those with this `seq` or in this `log`. */
-    attempts(name: string, { seq, log }?: {
+    attempts(name: string, options?: {
         seq?: number;
         log?: string;
     }): Promise<WebhookAttempt[]>;
@@ -87,7 +87,7 @@ export declare class Webhooks {
      * Replaces the webhook's secret, and resolves to the new one. For `overlap` seconds, requests are signed with the old
      * one too.
      */
-    rotate(name: string, { overlap }?: {
+    rotate(name: string, options?: {
         overlap?: number | undefined;
     }): Promise<string>;
     remove(name: string): Promise<void>;

@@ -35,5 +35,5 @@ type Connect = (servers: SessionOptions["servers"], options: ConnectOptions) => 
  * Creates a user's session, with the `connect` of either build of the client. The client is open while any of the
  * stores has a listener.
  */
-export declare function createSession(connect: Connect, { servers, user, token, storage, platform }: SessionOptions): Session;
+export declare function createSession(connect: Connect, options: SessionOptions): Session;
 export {};

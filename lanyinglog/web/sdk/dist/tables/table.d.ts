@@ -1,8 +1,10 @@
 /** `Table`: the newest value for each key. Changes are published like messages, and any node answers reads. */
-import type { Payload } from "../batch.js";
+import { type Payload } from "../batch.js";
 import type { Ack } from "../producer/publisher.js";
 import { type PutOptions, type Row, type RowPage } from "../rows.js";
 import { Watch, type WatchOptions } from "./watch.js";
+/** What the function of `Table.update` returns to delete the row. */
+export declare const DELETE: unique symbol;
 export interface WriteOptions {
     /** Throws `Conflict`, and changes nothing, unless the row has this seq, or for 0 does not exist. */
     ifSeq?: number;
@@ -44,10 +46,11 @@ export declare class Table {
     increment(key: string, by: bigint, options?: IncrementOptions): Promise<bigint>;
     /**
      * Sets the row to `change(row)`, and starts again if another writer comes in between. `change` gets null if there is
-     * no row, and returns null to delete it. It may be called several times. If it throws, nothing is written. Throws
-     * `Conflict` if no attempt wins within `timeout`. A client's updates of one row take turns.
+     * no row, and returns `DELETE` to delete it. It may be called several times. If it throws, or returns undefined or
+     * null, nothing is written. The row keeps its headers, unless `headers` replaces them. Throws `Conflict` if no attempt
+     * wins within `timeout`. A client's updates of one row take turns.
      */
-    update(key: string, change: (row: Row | null) => Payload | null | Promise<Payload | null>, options?: PutOptions & {
+    update(key: string, change: (row: Row | null) => Payload | typeof DELETE | Promise<Payload | typeof DELETE>, options?: PutOptions & {
         timeout?: number;
     }): Promise<Ack>;
     /** Deletes all rows, a page at a time, and returns their number. Rows that others put meanwhile may stay. */
