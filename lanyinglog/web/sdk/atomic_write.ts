@@ -1,11 +1,11 @@
 /** Collects the messages, changes and conditions of a batch or a transaction while the program's function runs. */
 import { type Draft, type MessageOptions, type Payload, draftOf } from "./batch.js"
 import { type Condition, checkCondition, incrementOf } from "./conditions.js"
-import { badRequest } from "./errors.js"
+import { badRequest, checkOptions } from "./errors.js"
 import type { Job } from "./consumer/job.js"
 import { type NotifyOptions, notification } from "./push/notification.js"
 import { type ReplyOptions, replyDraft } from "./replies.js"
-import { type RoleOptions, type Users, membershipDrafts } from "./rooms.js"
+import { type RoleOptions, type Users, isNoMember, listOf, membershipDrafts } from "./rooms.js"
 import { type PutOptions, changeDraft } from "./rows.js"
 
 interface AtomicWrite {
@@ -17,7 +17,10 @@ interface AtomicWrite {
   increment(table: string, key: string, by?: number | bigint, options?: { min?: number | bigint }): void
   delete(table: string, key: string): void
   notify(user: string, title: string, options?: NotifyOptions): void
-  /** Adds what `rooms.add` does, as two messages for each user. */
+  /**
+   * Makes `users` members, with two messages for each. Without a role, each adds the condition that the user is no
+   * member yet, so that no role is lost. The role `""` makes plain members in any case.
+   */
   addToRoom(room: string, users: Users, options?: RoleOptions): void
   /** Adds what `rooms.remove` does, as two messages for each user. They get no later message of this batch. */
   removeFromRoom(room: string, users: Users): void
@@ -52,17 +55,25 @@ export async function collect(make: (write: Batch & Transaction) => unknown): Pr
       add,
       publish: add,
       reply: (...reply) => append(drafts, replyDraft(...reply)),
-      put: (table, key, value, options) => append(drafts, changeDraft({ ...options, table, key, value })),
+      put: (table, key, value, options) =>
+        append(drafts, changeDraft({ ...checkOptions(options, "headers"), table, key, value })),
       increment: (...given) => {
         const [draft, increment] = incrementOf(...given)
         append(drafts, draft)
         append<Condition>(conditions, increment)
       },
-      delete: (table, key, options?: object) => append(drafts, changeDraft({ ...options, table, key, delete: true })),
+      delete: (table, key, options?: object) =>
+        append(drafts, changeDraft({ ...checkOptions(options), table, key, delete: true })),
       notify: (...message) => add(...notification(...message)),
-      addToRoom: (room, users, options = {}) =>
-        membershipDrafts(room, users, options).forEach((draft) => append(drafts, draft)),
-      removeFromRoom: (room, users) => membershipDrafts(room, users).forEach((draft) => append(drafts, draft)),
+      addToRoom: (room, users, options = {}) => {
+        const names = listOf(users)
+        for (const draft of membershipDrafts(room, names, options)) append(drafts, draft)
+        if (options.role == null) for (const user of names) append<Condition>(conditions, isNoMember(room, user))
+      },
+      removeFromRoom: (room, users, options?: object) => {
+        checkOptions(options)
+        for (const draft of membershipDrafts(room, users)) append(drafts, draft)
+      },
       requireRow: (table, key, seq) => append(conditions, checkCondition({ table, key, seq })),
       requireLastSeq: (filter, seq) => append(conditions, checkCondition({ filter, seq })),
     })

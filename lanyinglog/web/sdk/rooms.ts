@@ -1,14 +1,17 @@
 /** `client.rooms`: who is in which room. It follows format/rooms.py, which describes the rows. */
 import { type Draft, topicToken } from "./batch.js"
 import { toBytes } from "./codec.js"
-import { type LanyingError, badRequest, described, optionsObject } from "./errors.js"
-import { type Row, changeDraft, checkOptions } from "./rows.js"
+import { CONDITIONS_MAX, type Condition, Conflict } from "./conditions.js"
+import { type LanyingError, badRequest, checkOptions, described } from "./errors.js"
+import { type Row, changeDraft } from "./rows.js"
 import type { Table } from "./tables/table.js"
 import type { Watch, WatchOptions } from "./tables/watch.js"
 
 export const ROOMS_TABLE = "push.rooms"
 /** How many memberships fit into a batch. */
 const AT_ONCE_MAX = 1_000
+/** An attempt to add fails only if another writer has added one of its users, whom the next one leaves out. */
+const ADD_ATTEMPTS_MAX = 32
 
 /** An event of a watch: since message `seq`, `user` has `role` in `room`, or is `removed` from it. */
 export interface RoomMember {
@@ -22,7 +25,7 @@ export interface RoomMember {
 export type RosterChange = Record<"added" | "changed" | "removed", Map<string, string>>
 export type Users = string | Iterable<string>
 export interface RoleOptions {
-  /** The member's role, which replaces any that the member has. The default is the empty role of a plain member. */
+  /** The member's role. Without it, a member keeps the present one. `""` makes a plain member. */
   role?: string
 }
 
@@ -48,7 +51,7 @@ function checkName(noun: "room" | "user", name: string): string {
 
 const prefixOf = (noun: "room" | "user", name: string) => `${noun}:${[...checkName(noun, name)].length}:${name}:`
 
-const listOf = (users: Users) =>
+export const listOf = (users: Users) =>
   typeof users === "object" && users?.[Symbol.iterator] ? [...users] : [users as string]
 
 /**
@@ -56,14 +59,20 @@ const listOf = (users: Users) =>
  */
 export function membershipDrafts(room: string, users: Users, options?: RoleOptions): Draft[] {
   const prefix = prefixOf("room", room)
-  const { role = "" } = options ?? {}
-  if (options !== undefined) checkOptions(optionsObject(options, "role"), ["role", "timeout"])
+  const role = checkOptions(options, "role")?.role ?? ""
   if (!isRole(role)) throw badRequest(`a role has up to 32 ASCII letters, digits, - and _, unlike ${described(role)}`)
   const change = options ? { value: toBytes(JSON.stringify({ role })) } : { delete: true as const }
   return listOf(users)
     .flatMap((user) => [prefixOf("user", user) + room, prefix + user])
     .map((key) => changeDraft({ table: ROOMS_TABLE, key, ...change }))
 }
+
+/** The condition that `user` is no member of `room`. It keeps an addition without a role from taking one away. */
+export const isNoMember = (room: string, user: string) => ({
+  table: ROOMS_TABLE,
+  key: prefixOf("room", room) + user,
+  seq: 0,
+})
 
 /**
  * Returns the membership that `row` stores, or undefined if it is none. A program that writes the table itself can
@@ -103,18 +112,46 @@ export class Rooms {
   /** @internal */
   constructor(
     private readonly _table: Table,
-    private readonly _publish: (drafts: Draft[], options: { timeout?: number }) => Promise<unknown>,
+    private readonly _publish: (
+      drafts: Draft[],
+      options: { timeout?: number },
+      conditions?: Condition[],
+    ) => Promise<unknown>,
     private readonly _ownUser: () => Promise<string | null>,
   ) {}
 
-  /** Makes one user or several members of `room`, or sets their role. */
+  /**
+   * Makes one user or several members of `room`, or sets their role. Without a role it first reads who is a member, and
+   * adds only the others.
+   */
   async add(room: string, users: Users, options: RoleOptions & { timeout?: number } = {}): Promise<void> {
-    await this._change(membershipDrafts(room, users, options), options)
+    const { role, timeout } = checkOptions(options, "role timeout")
+    const names = listOf(users)
+    const drafts = membershipDrafts(room, names, { role }) // this checks all names before anything changes
+    if (role != null) return this._change(drafts, { timeout })
+    for (let at = 0; at < names.length; at += AT_ONCE_MAX)
+      await this._addMissing(room, names.slice(at, at + AT_ONCE_MAX), timeout)
+  }
+
+  /** Adds those who are no members, and requires that they still are none, as far as a batch has room for conditions. */
+  private async _addMissing(room: string, users: string[], timeout?: number): Promise<void> {
+    const keyOf = (user: string) => isNoMember(room, user).key
+    for (let attempt = 1; ; attempt++) {
+      const held = await this._table.getMany(users.map(keyOf), { linearizable: true, timeout })
+      const missing = users.filter((user) => !held.has(keyOf(user)))
+      const conditions = missing.slice(0, CONDITIONS_MAX).map((user) => isNoMember(room, user))
+      try {
+        if (missing.length) await this._publish(membershipDrafts(room, missing, {}), { timeout }, conditions)
+        return
+      } catch (error) {
+        if (!(error instanceof Conflict) || attempt === ADD_ATTEMPTS_MAX) throw error
+      }
+    }
   }
 
   /** Removes one user or several from `room`, if they are members. */
   async remove(room: string, users: Users, options: { timeout?: number } = {}): Promise<void> {
-    checkOptions(optionsObject(options, "timeout"), ["timeout"])
+    checkOptions(options, "timeout")
     await this._change(membershipDrafts(room, users), options)
   }
 
@@ -138,7 +175,7 @@ export class Rooms {
     members: Users | Map<string, string>,
     options: { dryRun?: boolean; timeout?: number } = {},
   ): Promise<RosterChange> {
-    checkOptions(optionsObject(options, "dryRun"), ["dryRun", "timeout"])
+    checkOptions(options, "dryRun timeout")
     const { dryRun, timeout } = options
     const held = await this.members(room, { timeout })
     const wanted: Map<string, string | undefined> =
@@ -170,9 +207,8 @@ export class Rooms {
 
   /** Yields the members of `room`, or the rooms of `user`, and then each change. The default is the token's user. */
   watch(what: { room?: string; user?: string } & WatchOptions = {}): RoomWatch {
-    const { room, user, ...options } = optionsObject(what, "room")
+    const { room, user, ...options } = checkOptions(what, "room user onReset timeout")
     if (room !== undefined && user !== undefined) throw badRequest("watch either a room or a user")
-    checkOptions(options, ["onReset", "timeout"])
     return new RoomWatch(async () =>
       this._table.watch(
         room === undefined ? prefixOf("user", await this._user(user)) : prefixOf("room", room),
@@ -192,7 +228,7 @@ export class Rooms {
   }
 
   private async _roles(prefix: string, by: "room" | "user", options: object = {}): Promise<Map<string, string>> {
-    optionsObject(options, "timeout")
+    checkOptions(options, "timeout")
     const roles = new Map<string, string>()
     for await (const member of membersIn(this._table.scan(prefix, { ...options, linearizable: true })))
       roles.set(member[by], member.role)
