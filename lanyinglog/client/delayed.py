@@ -80,7 +80,7 @@ async def schedule(
     id: int,
     name: str | None,
     identity: Sequence[tuple[bytes, bytes]],
-    owner: str,
+    owner: str = "",
     timeout: float,
 ) -> Later:
     """Stores a delayed batch. With a ``name``, its producer and id depend only on that, ``when`` and ``identity``.

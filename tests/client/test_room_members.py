@@ -76,6 +76,19 @@ def test_a_batch_changes_members_together_with_its_messages_or_not_at_all(client
         assert brief([next(members), next(members)]) == [("7b", "anna", "teacher", False), ("7b", "ben", "", True)]
 
 
+def test_a_batch_without_a_role_adds_only_new_members(client):
+    client.rooms.add("7b", "anna", role="teacher")
+    with pytest.raises(Conflict, match="name the role"), client.batch() as batch:
+        batch.add_to_room("7b", ["ben", "anna"])
+    assert client.rooms.members("7b") == {"anna": "teacher"}
+    with client.batch() as batch:
+        with pytest.raises(BadRequest, match="256 conditions"):
+            batch.add_to_room("7b", map(str, range(257)))
+        batch.add_to_room("7b", "ben")
+        batch.add_to_room("7b", "anna", role="")
+    assert client.rooms.members("7b") == {"anna": "", "ben": ""}
+
+
 def test_more_than_a_batch_of_the_longest_names_is_added_but_nothing_if_one_is_invalid(client):
     room, users = "r" * 64, [f"{number:0255}" for number in range(1_001)]
     for invalid in ("", "a\n", "a\u202e", "u" * 256, 7):

@@ -65,7 +65,7 @@ def _is_audience(client: Client, name: str) -> bool:
 @click.option("--best-time", is_flag=True, help="Wake each user in the hour in which they usually visit.")
 @click.option("--top", metavar="N%", callback=_share, help="Wake only this share, by score or else by recent visits.")
 @click.option("--trial", type=Seconds(), metavar="DURATION", help="How long variants are tried. [1h]")
-@click.option("--once", metavar="NAME", help="Send nothing if the same broadcast was sent under this name.")
+@click.option("--once", metavar="NAME", help="Send it once, however often you run this. Other content fails.")
 @click.option("--yes", is_flag=True, help="With --all: do not ask about a title that is the name of an audience.")
 @with_client()
 def send(

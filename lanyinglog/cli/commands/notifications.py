@@ -39,7 +39,7 @@ _PLANNED_S = 0.2
     metavar="DURATION",
     help="How long an open app has to confirm it, before devices are woken. [10s]",
 )
-@click.option("--once", metavar="NAME", help="Send nothing if the same notification was sent under this name.")
+@click.option("--once", metavar="NAME", help="Send it once, however often you run this. Other content fails.")
 @with_client()
 def notify(user: str, once: str | None, client: Client, form: str, **fields: Any) -> None:
     """Notify USER: in the inbox, in open apps, and then on devices. Prints the notification's id."""

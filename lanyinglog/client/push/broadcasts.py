@@ -108,6 +108,7 @@ class Broadcasts:
         - ``at``: when it begins, within 366 days: a `datetime` with a zone, or seconds since the epoch. Its ``ttl``
           counts from then.
         - ``once``: a name, as for `Client.publish_once`. A repeated call returns the same id, and sends nothing.
+          Other content under that name raises `KeyReused`.
         """
         shared: dict[str, Any] = {"body": body, "url": url, "data": data, "category": category, "collapse": collapse}
         shared |= {"template": template, "args": args, "badge": badge, "image": image, "sound": sound}

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from lanyinglog.errors import BadBatch, BadRequest
 from lanyinglog.format import json_payloads, rooms
-from lanyinglog.format.conditions import CONDITIONS_MAX, Condition, Requirement
+from lanyinglog.format.conditions import CONDITIONS_MAX, TOO_MANY_CONDITIONS, Condition, Requirement
 from lanyinglog.format.increments import Increment
 from lanyinglog.format.json_lines import from_row
 from lanyinglog.format.notifications import Notification
@@ -78,7 +78,7 @@ def _list(fields: Mapping[str, Any], name: str) -> list[Any]:
 def _batch(rows: Sequence[object], conditions: list[Requirement]) -> JsonBatch:
     """Builds a batch from the JSON ``rows`` of its messages.
 
-    The increments among them follow the other ``conditions``.
+    The increments among them, and the conditions of new members without a role, follow the other ``conditions``.
     """
     if not 1 <= len(rows) <= BATCH_MESSAGES_MAX:
         raise BadBatch(f"a batch of {len(rows)} messages; 1 to {BATCH_MESSAGES_MAX} are allowed in JSON")
@@ -86,13 +86,15 @@ def _batch(rows: Sequence[object], conditions: list[Requirement]) -> JsonBatch:
     for position, row in enumerate(rows, start=1):
         if isinstance(row, dict) and "room" in row and row.keys().isdisjoint(("topic", "table")):
             items += _membership(row, position)
+            if row.get("role") is None and not row.get("remove"):
+                conditions.append(Condition.no_member(row["room"], row["user"]))
         elif isinstance(row, dict) and "table" in row and "increment" in row:
             conditions.append(increment := _increment(row, position))
             items.append(increment.as_put())
         else:
             items.append(_item(row, position))
     if len(conditions) > CONDITIONS_MAX:
-        raise BadRequest(f"a batch may have at most {CONDITIONS_MAX} conditions and increments")
+        raise BadRequest(TOO_MANY_CONDITIONS)
     return JsonBatch(items, conditions)
 
 

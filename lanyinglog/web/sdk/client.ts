@@ -291,8 +291,9 @@ export class Client {
 
   /**
    * Publishes an atomic batch, unless this or another process has published the same messages under the same `name`.
-   * The log remembers names for a week, up to the latest 1,000,000. If attempts may differ, as in a time, pass
-   * `identifiedBy: []`: the name alone then counts. Or pass the messages without what differs.
+   * Other messages under that name throw `key_reused`. The log remembers names for a week, up to the latest 1,000,000.
+   * If attempts may differ, as in a time, pass `identifiedBy: []`: the name alone then counts. Or pass the messages
+   * without what differs.
    *
    * A stored batch answers every repetition, whatever its conditions. A `Conflict` is repeated only for the same ones.
    */

@@ -101,7 +101,8 @@ export async function writeIf<T>(
 ): Promise<T> {
   if (!conditions.length) return write()
   if (!drafts.length) throw badRequest("conditions need something to guard: add a message, a put or a delete")
-  if (conditions.length > CONDITIONS_MAX) throw badRequest(`a batch may have at most ${CONDITIONS_MAX} conditions`)
+  if (conditions.length > CONDITIONS_MAX)
+    throw badRequest(`a batch may have at most ${CONDITIONS_MAX} conditions, increments and new members without a role`)
   const items = conditions.map((condition) => [
     ...("filter" in condition ? [condition.filter, null] : [condition.table, condition.key]),
     ...("by" in condition ? ["increment", condition.by, condition.min] : [condition.seq, seen.eraOf(condition.seq)]),

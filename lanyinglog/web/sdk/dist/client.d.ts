@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 4b43464f5a67993c */
+/* lanyinglog, Apache-2.0, sources de982f0c29997037 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -137,8 +137,9 @@ export declare class Client {
     batch(make: (batch: Batch) => unknown, options?: CallOptions): Promise<Ack[]>;
     /**
      * Publishes an atomic batch, unless this or another process has published the same messages under the same `name`.
-     * The log remembers names for a week, up to the latest 1,000,000. If attempts may differ, as in a time, pass
-     * `identifiedBy: []`: the name alone then counts. Or pass the messages without what differs.
+     * Other messages under that name throw `key_reused`. The log remembers names for a week, up to the latest 1,000,000.
+     * If attempts may differ, as in a time, pass `identifiedBy: []`: the name alone then counts. Or pass the messages
+     * without what differs.
      *
      * A stored batch answers every repetition, whatever its conditions. A `Conflict` is repeated only for the same ones.
      */

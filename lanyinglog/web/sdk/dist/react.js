@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 4b43464f5a67993c */
+/* lanyinglog, Apache-2.0, sources de982f0c29997037 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -3,5 +3,5 @@ import { type Draft } from "../batch.js";
 import { type Condition } from "../conditions.js";
 import type { Logs } from "../logs.js";
 import { type Ack } from "./publisher.js";
-/** Stores `drafts`, unless the log has a batch of the same `name` and `identity`. */
+/** Stores `drafts` once. The log refuses them with `key_reused` if it has a batch of this `name` and another `identity`. */
 export declare function publishOnce(logs: Logs, name: string, drafts: Draft[], identity: Draft[], conditions: Condition[], timeout: number): Promise<Ack[]>;

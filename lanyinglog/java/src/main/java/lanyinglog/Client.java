@@ -61,8 +61,8 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Stores a text, unless this user has stored the same under this key, even in another process. The log remembers a
-     * key for a week, or until it has seen a million others.
+     * Stores a text, unless this user has stored the same under this key, even in another process. Another text under
+     * the key fails with {@code key_reused}. The log remembers a key for a week, or until it has seen a million others.
      */
     public CompletableFuture<Ack> publishOnce(String key, String topic, String text) {
         return batch().add(topic, text).commitOnce(key);
