@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
-from lanyinglog.client.arguments import warn_of_mqtt_wildcards
+from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import Cursor, check_filters, parse_before, parse_start, parse_until
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.lineage import Lineage
@@ -33,10 +33,11 @@ class Selection:
         self._has_positions = bool(self._positions)
         self._before = parse_before(until)
         self._filters = check_filters(filters)
-        warn_of_mqtt_wildcards(self._filters)
+        refuse_mqtt_wildcards(self._filters)
         self.until = parse_until(until)
         self.until_last = until == "last" or self._before is not None
         self.is_bounded = until is not None
+        self.starts_at_new = self._start.origin is Origin.NEW
         self.is_fixed = self._start.origin in (Origin.FIRST, Origin.SEQ) and not self.until_last
         """Whether start and end are the same whenever a log is asked."""
         if log is not None and self._positions and log not in self._positions:
