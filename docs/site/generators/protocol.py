@@ -12,7 +12,7 @@ from lanyinglog.wire.fields import NAME_BYTES_MAX, SEQ_MAX, U32_MAX, Value
 from lanyinglog.wire.operations import OPERATIONS
 from lanyinglog.wire.tables import Checksummed
 
-_TYPES = {int: "integer", str: "string", bool: "boolean", list: "list", dict: "map"}
+_TYPES = {int: "integer", str: "string", bytes: "binary", bool: "boolean", list: "list", dict: "map"}
 
 
 def frames() -> str:
@@ -64,6 +64,8 @@ def _type(value: Value) -> str:
     text, high = _TYPES[value.type], None if value.high == SEQ_MAX else value.high
     if value.type is str:
         text += "" if high == NAME_BYTES_MAX else f" (up to {high:,} bytes)" if high else " (any length)"
+    elif value.type is bytes:
+        text += f" ({high} bytes)"
     elif limits := bounds(value.low, high):
         text += f" ({limits})"
     if value.items and value.items.or_null:
