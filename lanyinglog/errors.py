@@ -293,6 +293,10 @@ class SumUnknown(LanyingError):
     advice = "do not repeat the increment, unless you want to add again"
 
 
+CAUSAL_READ_HINT = ". A read with linearizable=False needs no leader, but its rows may be out of date"
+"""Ends the message of a linearizable read's `Unavailable`."""
+
+
 class Unavailable(LanyingError):
     """No node answered, or there was no quorum, within the caller's timeout.
 

@@ -116,7 +116,7 @@ async def _fire_due(client: Client, clock: _TimerClock, changes: Changes, now: f
             changes.counts[None, "fired"] = fired = fired + 1
         if page.after is None:
             return False
-        page = await timers.page(after=page.after, limit=PAGE_ROWS)
+        page = await timers.page(after=page.after, limit=PAGE_ROWS, linearizable=False)
 
 
 class _Ticker:

@@ -20,7 +20,8 @@ async def read_rows(client: Client, keys: RowKeys, *, linearizable: bool = False
     if linearizable:
         min_seq = max(min_seq, await client.newest_seq())
     tables = [table for table in keys if keys[table]]
-    found = await gather(*(partial(client.table(table).get_many, keys[table], min_seq=min_seq) for table in tables))
+    gets = (partial(client.table(table).get_many, keys[table], linearizable=False, min_seq=min_seq) for table in tables)
+    found = await gather(*gets)
     rows: defaultdict[str, dict[str, Row]] = defaultdict(dict, zip(tables, found, strict=True))
     if USERS_TABLE in rows:
         rows[USERS_TABLE] = await with_devices_resumed(client, rows[USERS_TABLE], min_seq=min_seq)

@@ -33,7 +33,7 @@ async def run(context: PusherContext) -> None:
     page = await users.page(limit=PAGE_ROWS, linearizable=True)
     await _migrate(context.client, page.rows)
     while page.after is not None:
-        page = await users.page(after=page.after, limit=PAGE_ROWS)
+        page = await users.page(after=page.after, limit=PAGE_ROWS, linearizable=False)
         await _migrate(context.client, page.rows)
     await setup.put(DONE_KEY, b"{}")
 

@@ -164,7 +164,9 @@ def _has_copies(client: Client, filter: str) -> bool:
     """Whether topics of ``filter`` have retained messages or pending dead letters, or the client may not know."""
     matches, [prefix] = matcher([filter], own=True), key_prefixes([filter])
     try:
-        if any(matches(row.key) for row in client.table(RETAINED_TABLE).scan(prefix.removesuffix("\0"))):
+        if any(
+            matches(row.key) for row in client.table(RETAINED_TABLE).scan(prefix.removesuffix("\0"), linearizable=False)
+        ):
             return True
         groups = [group for group in client.ask("groups")["rows"] if group["letters"]]
         return any(_has_letters(client.log(group.get("log", MAIN)), group["group"], filter) for group in groups)

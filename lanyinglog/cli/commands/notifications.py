@@ -71,7 +71,9 @@ def why(user: str, id: str | None, client: Client, form: str) -> None:
     if id is None:
         _warn_of_unplanned(client, form)
         entries = client.push.inbox(user)
-        newest = max(decisions_of(client.table(USERS_TABLE).get(history_key(user))).by_id, default="")
+        newest = max(
+            decisions_of(client.table(USERS_TABLE).get(history_key(user), linearizable=False)).by_id, default=""
+        )
         if newest > (entries[-1].id if entries else ""):  # such as one that is silent, or whose template has failed
             output.warn(f"the newest notification is not in the inbox: see {command('why', user, newest)}", form=form)
         if not entries:

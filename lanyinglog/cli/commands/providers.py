@@ -459,8 +459,8 @@ def list_providers(pusher: _Pusher, form: str) -> None:
     try:
         with pusher.client(form, _BRIEF_ANSWER_S if is_local else _ANSWER_S) as client:
             announced = {name: row for name, row in _announced(client).items() if not row.get("removed")}
-            kinds = kinds_in(client.table(SETUP_TABLE).scan(KIND_PREFIX)) | kinds
-            reports = client.table(STATUS_TABLE).scan(report_prefix("provider"))
+            kinds = kinds_in(client.table(SETUP_TABLE).scan(KIND_PREFIX, linearizable=False)) | kinds
+            reports = client.table(STATUS_TABLE).scan(report_prefix("provider"), linearizable=False)
             statuses = {report.name: report for report in merge(reports, time.time())}
     except LanyingError as error:
         if not is_local:

@@ -23,6 +23,7 @@ import click
 
 from lanyinglog.cli.terminal.terminal_table import table_lines
 from lanyinglog.errors import (
+    CAUSAL_READ_HINT,
     BadRequest,
     BadTopic,
     ConfigError,
@@ -150,7 +151,8 @@ _ADVICE: dict[type[LanyingError], str] = {AmbiguousLog: "to choose one log, give
 
 
 def print_error(error: LanyingError, *, form: str) -> None:
-    message, advice = without_credentials(error.message), error.advice_in(_ADVICE)
+    message = without_credentials(error.message).removesuffix(CAUSAL_READ_HINT)  # commands have no such argument
+    advice = error.advice_in(_ADVICE)
     if form == "json":
         row: Row = {"error": error.code, "outcome": str(error.outcome), "message": message, "advice": advice}
         sys.stderr.write(_json_line({**row, "seq": error.seq} if isinstance(error, Conflict) else row, sys.stderr))

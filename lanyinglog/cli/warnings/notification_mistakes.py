@@ -47,7 +47,7 @@ def unknown_providers(
     setup = client.table(SETUP_TABLE)
     try:
         announced = announcements(setup.scan(PROVIDER_PREFIX, linearizable=True))
-        kinds = kinds_in(setup.scan(KIND_PREFIX))
+        kinds = kinds_in(setup.scan(KIND_PREFIX, linearizable=False))
     except Forbidden:
         return []
     names = {name for name in (*announced, *kinds) if not announced.get(name, {}).get("removed")}
@@ -88,10 +88,10 @@ def confirm_broken_broadcasts(client: Client, name: str, template: Template | No
 def _broken_broadcasts(client: Client, name: str, template: Template | None) -> Iterator[str]:
     setup, prefix = client.table(SETUP_TABLE), broadcast_key("")
     with suppress(Forbidden):
-        for row in setup.scan(prefix):
+        for row in setup.scan(prefix, linearizable=False):
             broadcast, id = parse_row(row, Broadcast.from_json), row.key.removeprefix(prefix)
             variants = [variant for variant in broadcast.variants if variant.template == name] if broadcast else []
             flaw = next(filter(None, (flaw_of_template(template, variant) for variant in variants)), None)
-            run = BroadcastRun.of(id, setup.get_many(setup_keys(id))) if flaw else None
+            run = BroadcastRun.of(id, setup.get_many(setup_keys(id), linearizable=False)) if flaw else None
             if run is not None and (state := state_of(run)) not in (BroadcastState.DONE, BroadcastState.CANCELLED):
                 yield f"broadcast {id} ({state}) would fail: {flaw}"

@@ -230,7 +230,7 @@ class Servers(NodeDialler):
             self._lacking_since.pop(Need.ANY_NODE, None)  # the leader is a node too
 
     # ---------------------------------------------------------------------------------------------- failing fast
-    def check_reachable(self, need: Need, kind: type[Unavailable] = Unavailable) -> None:
+    def check_reachable(self, need: Need, kind: type[Unavailable] = Unavailable, *, suffix: str = "") -> None:
         """Raises ``kind`` if no node has met ``need`` for ``fail_fast_after``. It comes first in a call.
 
         An open connection still meets it, although the client may be unable to open another.
@@ -240,7 +240,7 @@ class Servers(NodeDialler):
             return
         lacking_s = anyio.current_time() - self._lacking_since[need]
         if lacking_s >= fail_fast_s and not self.watchers.has_answering(need, self.nodes):
-            error = kind(f"no {need.value} has answered for {lacking_s:.0f} s: {self.nodes.explain()}")
+            error = kind(f"no {need.value} has answered for {lacking_s:.0f} s: {self.nodes.explain()}{suffix}")
             error.outcome = Outcome.DEFINITE
             raise error
 

@@ -37,7 +37,7 @@ async def audiences_by_user(
         if seq is None:
             return None
         for key, user in keys.items():
-            found[user] = {row.key.partition(".")[2] async for row in index.scan(f"{key}.")}
+            found[user] = {row.key.partition(".")[2] async for row in index.scan(f"{key}.", linearizable=False)}
         if (changed := await _changed_after(client, seq)) is None:
             return None
     except LanyingError:  # the node has no leader, or the key lacks a right

@@ -169,7 +169,7 @@ async def leave_all_audiences(client: LogAccess, user: str) -> None:
     """Removes ``user`` from every audience. Without an index, it costs one read for each."""
     own = await audiences_of(client, user, linearizable=True)
     keys = [member_key(audience, user) for audience in (await audience_names(client) if own is None else own)]
-    found = list(await client.table(MEMBERS_TABLE).get_many(keys))
+    found = list(await client.table(MEMBERS_TABLE).get_many(keys, linearizable=False))
     for at in range(0, len(found), PAGE_ROWS_MAX):
         await client.publish_batch([tables.delete(MEMBERS_TABLE, key) for key in found[at : at + PAGE_ROWS_MAX]])
 

@@ -157,7 +157,7 @@ class Broadcasts:
             raise BadRequest(f"limit must be 1 to {LISTED_MAX}, not {limit!r:.99}")
         setup, prefix = self._client.table(SETUP_TABLE), broadcast_key("")
         ids = deque([row.key.removeprefix(prefix) async for row in setup.scan(prefix, linearizable=True)], limit)
-        rows = await setup.get_many([key for id in ids for key in setup_keys(id)])
+        rows = await setup.get_many([key for id in ids for key in setup_keys(id)], linearizable=False)
         return [BroadcastInfo.of(run) for id in reversed(ids) if (run := BroadcastRun.of(id, rows))]
 
     async def lift(self) -> LiftReport:
@@ -223,7 +223,7 @@ async def steps_after_release(client: LogAccess, id: str, steps: Sequence[Step])
     """For ``why``: ``steps`` with what the counts of the broadcast ``id`` add, and whether it is a broadcast."""
     run = None
     with suppress(Forbidden):  # the right to read a user does not include broadcasts
-        run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id)))
+        run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id), linearizable=False))
     return with_counts(run, steps) if run else list(steps), run is not None
 
 
@@ -231,7 +231,7 @@ async def steps_before_release(client: LogAccess, user: str, id: str) -> list[St
     """Returns the step that tells ``why`` what keeps the broadcast ``id`` from ``user``, about whom the limiter has
     decided nothing. The list is empty if ``id`` is no broadcast.
     """
-    run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id)))
+    run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id), linearizable=False))
     if run is None:
         return []
     audience, now = run.broadcast.audience, time.time()

@@ -116,7 +116,9 @@ async def _without_owner(client: LogAccess, devices: Sequence[ImportedDevice]) -
 async def _wait_until_applied(client: LogAccess, user: str, timestamp: int) -> None:
     pause_s, warn_at = _POLL_S_MIN, anyio.current_time() + WARN_S
     with anyio.move_on_after(APPLY_S):
-        while profile_of(await client.table(USERS_TABLE).get(profile_key(user))).applied < timestamp:
+        while (
+            profile_of(await client.table(USERS_TABLE).get(profile_key(user), linearizable=False)).applied < timestamp
+        ):
             if anyio.current_time() >= warn_at:
                 warn_at += APPLY_S
                 logging.getLogger("lanyinglog").warning("the import waits for a pusher, for up to %g s", APPLY_S)

@@ -32,11 +32,15 @@ _PAGE_ROWS = 100
 async def read_inbox(client: LogAccess, user: str, now: float, *, min_seq: int = 0) -> list[InboxEntry]:
     """Returns the newest 100 entries in the inbox of ``user``, including broadcasts, oldest first."""
     inbox = client.table(names.INBOX_TABLE)
-    own = [entry async for row in inbox.scan(inbox_prefix(user), min_seq=min_seq) if (entry := entry_of(row))]
+    own = [
+        entry
+        async for row in inbox.scan(inbox_prefix(user), linearizable=False, min_seq=min_seq)
+        if (entry := entry_of(row))
+    ]
     shared = (await _read_broadcasts(client, [user]))[user]
     entries = sorted([*own, *shared], key=lambda entry: entry.id)
     newest = {entry.notification.collapse or entry.id: entry.id for entry in entries}
-    index = index_of(await client.table(names.USERS_TABLE).get(names.index_key(user)))
+    index = index_of(await client.table(names.USERS_TABLE).get(names.index_key(user), linearizable=False))
     return [
         replace(entry, read=index.is_read(entry.id))
         for entry in entries
@@ -54,7 +58,9 @@ async def unread_ids(client: LogAccess, users: Collection[str], now: float, *, m
 
     The number of requests is that for one user. Among many audiences, each user also costs a read of their index.
     """
-    rows = await client.table(names.USERS_TABLE).get_many(map(names.index_key, users), min_seq=min_seq)
+    rows = await client.table(names.USERS_TABLE).get_many(
+        map(names.index_key, users), linearizable=False, min_seq=min_seq
+    )
     found = await _read_broadcasts(client, users)
     return {user: index_of(rows.get(names.index_key(user))).unread_ids(found[user], now) for user in users}
 
@@ -67,7 +73,7 @@ async def _read_broadcasts(client: LogAccess, users: Collection[str]) -> dict[st
     indexed: dict[str, set[str]] | None = None
     may_ask_index = True
     while True:
-        page = await inbox.page(AUDIENCE_PREFIX, after=after, limit=_PAGE_ROWS)
+        page = await inbox.page(AUDIENCE_PREFIX, after=after, limit=_PAGE_ROWS, linearizable=False)
         rows += page.rows
         if (after := page.after) is None:
             break
@@ -115,12 +121,12 @@ async def _broadcasts_by_user(
         user: audiences.keys() if indexed is None else audiences.keys() & {ALL, *indexed[user]} for user in users
     }
     keys = {f"{audience}{suffixes[user]}" for user in users for audience in possible[user]}
-    members = await client.table(names.MEMBERS_TABLE).get_many(keys)
+    members = await client.table(names.MEMBERS_TABLE).get_many(keys, linearizable=False)
     # A broadcast's id is the time at which it began, also for a scheduled one.
     first_ids = {key: notification_id(joined_at(row)) for key, row in members.items()}
     if ALL in audiences:
         rows = await client.table(names.USERS_TABLE).get_many(
-            [*map(names.profile_key, users), *map(names.index_key, users)]
+            [*map(names.profile_key, users), *map(names.index_key, users)], linearizable=False
         )
         first_ids.update((ALL + suffixes[user], "") for user in users if is_known(user, rows))
     found: dict[str, list[InboxEntry]] = {user: [] for user in users}
@@ -133,8 +139,8 @@ async def _broadcasts_by_user(
     if not personal:
         return found
     categories = {name for entry in personal if (name := entry.notification.category)}
-    setup = await client.table(names.SETUP_TABLE).get_many(names.category_keys(*categories))
-    profiles = await client.table(names.USERS_TABLE).get_many(map(names.profile_key, users))
+    setup = await client.table(names.SETUP_TABLE).get_many(names.category_keys(*categories), linearizable=False)
+    profiles = await client.table(names.USERS_TABLE).get_many(map(names.profile_key, users), linearizable=False)
     for user, own in found.items():
         profile = profile_of(profiles.get(names.profile_key(user)))
         found[user] = [

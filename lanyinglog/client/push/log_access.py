@@ -22,9 +22,11 @@ class LogAccess(Protocol):
     async def history(self, filter: str, *, limit: int, timeout: float) -> HistoryPage: ...
 
 
-async def first_rows(table: Table, prefix: str = "", *, after: str | None = None, **options: Any) -> RowPage:
+async def first_rows(
+    table: Table, prefix: str = "", *, after: str | None = None, linearizable: bool = False, **options: Any
+) -> RowPage:
     """A page that is empty only if there are no such rows. `Table.page` is also empty if its rows were just deleted."""
-    page = await table.page(prefix, after=after, **options)
+    page = await table.page(prefix, after=after, linearizable=linearizable, **options)
     while not page.rows and page.after is not None:
-        page = await table.page(prefix, after=page.after)
+        page = await table.page(prefix, after=page.after, linearizable=False)
     return page

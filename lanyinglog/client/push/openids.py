@@ -30,7 +30,7 @@ async def claim_of_app(client: LogAccess, user: str, provider: str, openid: str)
     known = json_object(row.value) if row else {}
     if known.get("owner") == owner_row(key, user)["owner"]:
         return Claim(bool(known.get("given")))
-    announced = await client.table(SETUP_TABLE).get(provider_key(provider))
+    announced = await client.table(SETUP_TABLE).get(provider_key(provider), linearizable=False)
     may_take = announced is not None and json_object(announced.value).get(BACKEND_ONLY) == "no"
     if known.get("given") or not may_take:
         refusal = Forbidden("only the backend can give this OpenID to this user")

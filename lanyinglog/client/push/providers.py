@@ -33,7 +33,7 @@ async def web_push_key(client: LogAccess, provider: str = "webpush", *, wait_s: 
 
 async def read_kinds(client: LogAccess) -> dict[str, str]:
     """The kinds of the named providers, by name."""
-    return kinds_in([row async for row in client.table(SETUP_TABLE).scan(KIND_PREFIX)])
+    return kinds_in([row async for row in client.table(SETUP_TABLE).scan(KIND_PREFIX, linearizable=False)])
 
 
 async def announced_kinds(client: LogAccess) -> dict[str, str]:
@@ -59,7 +59,7 @@ async def warn_if_unknown(client: LogAccess, name: str) -> None:
     It is no error, because a plug-in's devices may come before the plug-in.
     """
     with suppress(Forbidden):
-        if name not in BUILT_IN and await client.table(SETUP_TABLE).get(provider_key(name)) is None:
+        if name not in BUILT_IN and await client.table(SETUP_TABLE).get(provider_key(name), linearizable=False) is None:
             text = "no pusher has announced the provider %s: check the name, or its device will get nothing"
             logging.getLogger("lanyinglog").warning(text, name)
 
@@ -82,11 +82,11 @@ async def _announced(
     table, wait_s = client.table(SETUP_TABLE), PUSHER_WAIT_S if wait_s is None else wait_s
     deadline = anyio.current_time() + wait_s
     while True:
-        rows = announcements([row async for row in table.scan(PROVIDER_PREFIX)])
+        rows = announcements([row async for row in table.scan(PROVIDER_PREFIX, linearizable=False)])
         found = {name: row for name, row in rows.items() if not row.get("removed")}
         if is_enough(found):
             return found
-        asked = await table.get(WANTED_KEY) or await table.put(WANTED_KEY, b"{}")
+        asked = await table.get(WANTED_KEY, linearizable=False) or await table.put(WANTED_KEY, b"{}")
         if time.time() - asked.timestamp / 1e9 >= wait_s or anyio.current_time() >= deadline:
             return found
         await anyio.sleep(_POLL_S)

@@ -24,5 +24,7 @@ async def steps_for_quotas(client: LogAccess, entry: InboxEntry, profile: Profil
         return []
     providers = {device.provider for device in profile.devices.values()} - {step.provider for step in steps}
     table, scope = client.table(STATUS_TABLE), quota_scope(shown.category, broadcast=True)
-    rows = [row for provider in sorted(providers) async for row in table.scan(quota_prefix(provider))]
+    rows = [
+        row for provider in sorted(providers) async for row in table.scan(quota_prefix(provider), linearizable=False)
+    ]
     return [quota.step(now, profile.preferences.zone) for quota in spent_quotas(rows, now) if quota.scope == scope]

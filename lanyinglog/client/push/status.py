@@ -20,7 +20,7 @@ async def read_status(client: LogAccess, kind: str | None = None, name: str | No
 
     The kinds are ``webhook``, ``provider`` and ``component``. Reports are a few seconds old.
     """
-    rows = [row async for row in client.table(STATUS_TABLE).scan(report_prefix(kind, name))]
+    rows = [row async for row in client.table(STATUS_TABLE).scan(report_prefix(kind, name), linearizable=False)]
     return merge(rows, time.time())
 
 

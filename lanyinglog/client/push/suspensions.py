@@ -19,7 +19,7 @@ from lanyinglog.push.providers.rows import FINGERPRINT, announcements, provider_
 
 
 async def read_profile(client: LogAccess, user: str) -> Profile:
-    rows = await client.table(USERS_TABLE).get_many([key := profile_key(user)])
+    rows = await client.table(USERS_TABLE).get_many([key := profile_key(user)], linearizable=False)
     return profile_of((await with_devices_resumed(client, rows)).get(key))
 
 
@@ -32,7 +32,9 @@ async def with_devices_resumed(client: LogAccess, rows: Mapping[str, Row], *, mi
     if not profiles:
         return result
     keys = {provider_key(device.provider) for profile in profiles.values() for device in profile.devices.values()}
-    announced = announcements((await client.table(SETUP_TABLE).get_many(keys, min_seq=min_seq)).values())
+    announced = announcements(
+        (await client.table(SETUP_TABLE).get_many(keys, linearizable=False, min_seq=min_seq)).values()
+    )
     for key, profile in profiles.items():
         for device in list(profile.devices.values()):
             if announced.get(device.provider, {}).get(FINGERPRINT) not in (None, device.suspended_with):

@@ -324,9 +324,9 @@ class Webhooks:
         if seq is not None and (type(seq) is not int or seq < 1):
             raise BadRequest(f"seq must be that of a message, not {seq!r:.99}")
         await self._known(name)
-        rows = self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(name))
+        rows = self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(name), linearizable=False)
         found = recent([attempt async for row in rows if (attempt := DeliveryAttempt.decode(row.value))])
-        async for row in self._client.table(STATUS_TABLE).scan(report_prefix("webhook", name)):
+        async for row in self._client.table(STATUS_TABLE).scan(report_prefix("webhook", name), linearizable=False):
             found += report.attempts if (report := PusherReport.decode(row.value)) else ()
         wanted = [attempt for attempt in found if seq in (None, attempt.seq) and log in (None, attempt.log)]
         return sorted(wanted, key=lambda attempt: attempt.time, reverse=True)
@@ -401,8 +401,10 @@ class Webhooks:
             await self._client.log(log).ask("group_remove", group=group_of(name))
 
     async def _deletes(self, name: str) -> builtins.list[Change]:
-        reports = await self._client.table(STATUS_TABLE).page(report_prefix("webhook", name))
-        attempts = [row.key async for row in self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(name))]
+        reports = await self._client.table(STATUS_TABLE).page(report_prefix("webhook", name), linearizable=False)
+        attempts = [
+            row.key async for row in self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(name), linearizable=False)
+        ]
         return [
             *(tables.delete(ATTEMPTS_TABLE, key) for key in attempts),
             *(tables.delete(STATUS_TABLE, row.key) for row in reports.rows),
@@ -445,14 +447,14 @@ async def read_secrets(client: LogAccess, name: str) -> WebhookSecrets | None:
     """Returns the secrets of the webhook ``name``, if it has any. Call it after `read_endpoint`. A client's reads never
     go back in time, so this one is as new.
     """
-    return WebhookSecrets.decode(await client.table(SECRETS_TABLE).get(secrets_key(name)))
+    return WebhookSecrets.decode(await client.table(SECRETS_TABLE).get(secrets_key(name), linearizable=False))
 
 
 async def read_headers(client: LogAccess, endpoint: Endpoint) -> Mapping[str, str]:
     """The webhook's own headers. Raises `ConfigError` if they can't be sent to its URL."""
     if not endpoint.headers:
         return {}
-    row = await client.table(SECRETS_TABLE).get(headers_key(endpoint.name))
+    row = await client.table(SECRETS_TABLE).get(headers_key(endpoint.name), linearizable=False)
     headers = None if row is None else WebhookHeaders.decode(row.value)
     if headers is None or headers.origin != origin_of(endpoint.url):
         raise ConfigError("its headers are missing, or were set for another host: set them again")

@@ -92,7 +92,7 @@ class InboxWatch:
         key = index_key(self._user)
         self._index = cursor = self._cursor(USERS_TABLE, f"{key}\0")
         self._notifier.add(cursor, self._on_index_changed)
-        index = index_of(await self._log.table(USERS_TABLE).get(key, min_seq=cursor.after))
+        index = index_of(await self._log.table(USERS_TABLE).get(key, linearizable=False, min_seq=cursor.after))
         return self._remove(set(filter(index.is_read, self._unread)))
 
     def _remove(self, ids: set[str]) -> list[str]:

@@ -116,7 +116,7 @@ async def _check_removals(request: Request, user: str, provider: str, token: obj
     from lanyinglog.push import names
     from lanyinglog.push.notifications import profiles, registrations
 
-    row = await LocalLog(request).table(names.USERS_TABLE).get(names.profile_key(user))
+    row = await LocalLog(request).table(names.USERS_TABLE).get(names.profile_key(user), linearizable=False)
     profile = profiles.profile_of(row)
     if profile.removals_on(time.time()) < profiles.REMOVALS_PER_DAY_MAX:
         return

@@ -58,7 +58,7 @@ async def _index(client: Client, jobs: Sequence[Job], changes: Changes) -> int:
             _mirror(changes, (job.key or b"").decode(), is_member=bool(job.payload))
     after = None
     if "seq" not in position:
-        page = await client.table(MEMBERS_TABLE).page(after=position.get("after"), limit=BATCH_MAX)
+        page = await client.table(MEMBERS_TABLE).page(after=position.get("after"), limit=BATCH_MAX, linearizable=False)
         for member in page.rows:
             _mirror(changes, member.key, is_member=True)
         if (after := page.after) is not None:

@@ -115,9 +115,13 @@ class Broadcaster:
     async def _start(self, run: BroadcastRun, changes: Changes) -> None:
         first, template = run.broadcast.variants[0], None
         if first.template is not None:
-            template = template_of(await self._client.table(SETUP_TABLE).get(template_key(first.template)))
+            template = template_of(
+                await self._client.table(SETUP_TABLE).get(template_key(first.template), linearizable=False)
+            )
         if first.collapse is not None and not first.silent:
-            rows = self._client.table(INBOX_TABLE).scan(audience_inbox_key(run.broadcast.audience, ""))
+            rows = self._client.table(INBOX_TABLE).scan(
+                audience_inbox_key(run.broadcast.audience, ""), linearizable=False
+            )
             run.replace_older(changes, [entry async for row in rows if (entry := entry_of(row))], self._now())
         run.start(changes, self._now(), template)
 
@@ -195,8 +199,8 @@ class Broadcaster:
     async def _outcomes(self, users: Sequence[str]) -> OutcomeRows:
         if not users:
             return OutcomeRows({}, None)
-        rows = await self._client.table(OUTCOMES_TABLE).get_many(map(user_key, users))
-        return OutcomeRows(rows, await self._client.table(SETUP_TABLE).get(LIFT_KEY))
+        rows = await self._client.table(OUTCOMES_TABLE).get_many(map(user_key, users), linearizable=False)
+        return OutcomeRows(rows, await self._client.table(SETUP_TABLE).get(LIFT_KEY, linearizable=False))
 
     async def _finish(self, run: BroadcastRun, changes: Changes) -> None:
         progress, now = run.progress, self._now()
@@ -212,7 +216,7 @@ class Broadcaster:
     async def _discard(self, run: BroadcastRun, changes: Changes) -> None:
         # Its start may have been committed just after the client had deleted this row.
         changes.delete(INBOX_TABLE, audience_inbox_key(run.broadcast.audience, run.id))
-        page = await self._client.table(WAVES_TABLE).page(wave_prefix(run.id))
+        page = await self._client.table(WAVES_TABLE).page(wave_prefix(run.id), linearizable=False)
         for row in page.rows:
             changes.delete(WAVES_TABLE, row.key)
         if page.after is None:

@@ -48,7 +48,7 @@ async def _count(client: Client, jobs: Sequence[Job], changes: Changes) -> int:
 
 
 async def _forget(client: Client, users: Sequence[str], changes: Changes) -> None:
-    outcomes = await client.table(OUTCOMES_TABLE).get_many(map(user_key, users))
+    outcomes = await client.table(OUTCOMES_TABLE).get_many(map(user_key, users), linearizable=False)
     for user in users:
         changes.delete(VISITS_TABLE, user_key(user))
         if user_key(user) in outcomes:

@@ -118,7 +118,7 @@ class OutboxRelay:
         """
         await self._client.logs()
         with suppress(Forbidden):
-            if await self._client.table(SETUP_TABLE).get(DRILL_KEY, timeout=CALL_S) is not None:
+            if await self._client.table(SETUP_TABLE).get(DRILL_KEY, linearizable=False, timeout=CALL_S) is not None:
                 raise BadRequest(f"the cluster was restored as a drill, so it takes no rows; to end that: {END_DRILL}")
 
     async def _look(self) -> list[WaitingRow]:

@@ -321,7 +321,7 @@ class WebhookDelivery:
 
     async def _count_failing_time(self) -> float:
         """Advances ``failing_s``, and returns when the problem began. Both span all pushers, and their restarts."""
-        rows = self._context.client.table(STATUS_TABLE).scan(report_prefix("webhook", self._name))
+        rows = self._context.client.table(STATUS_TABLE).scan(report_prefix("webhook", self._name), linearizable=False)
         reports = [report async for row in rows if (report := PusherReport.decode(row.value)) is not None]
         own, now = self.meter.report, self._context.now()
         own.failing_s += min(max(0, now - self._failed_at), UNTRIED_S_MAX)
