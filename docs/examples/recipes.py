@@ -57,7 +57,7 @@ def post(client: Client, room: str, author: str, text: str) -> str:
 
 def take_away(client: Client, teacher: str, id: str) -> None:
     """Removes a message from the history, from open pages and from inboxes. If it is interrupted, call it again."""
-    if (row := client.table("posts").get(id, linearizable=True)) is None:
+    if (row := client.table("posts").get(id)) is None:
         return
     found = row.json()
     if client.rooms.of(teacher).get(found["room"]) != "teacher":
@@ -105,7 +105,7 @@ def unread_counts(client: Client, room: str, user: str) -> Iterator[int]:
     seq = client.newest_seq()
     with client.subscribe([room_topic("room.{room}.>", room), f"read.{key}"], start=seq + 1) as changes:
         while True:
-            mark = client.table("read-marks").get(key, min_seq=seq)
+            mark = client.table("read-marks").get(key)
             last_read = int(mark.value) if mark else 0
             own_count = client.count(own, after=last_read)
             yield max(0, client.count(of_all, after=last_read, limit=own_count + 100) - own_count)

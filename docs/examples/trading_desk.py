@@ -54,7 +54,7 @@ async def run_desk(server: str, market: str, desk: str) -> None:
         async for job in jobs:
             order = job.json()
             for conflicts in itertools.count():
-                rows = await accounts.get_many([order["buyer"], order["seller"]], min_seq=job.seq)
+                rows = await accounts.get_many([order["buyer"], order["seller"]], linearizable=False)
                 changed = after_trade(order, {trader: row.json() for trader, row in rows.items()})
                 try:
                     async with jobs.transaction(job) as result:  # all of this happens, or nothing does
@@ -135,7 +135,7 @@ async def main(server: str = "127.0.0.1:7420", seconds: str = "60") -> bool:
         async with client.subscribe(f"{market}.results", start=place, until="last") as late:
             async for message in late:  # a second result for an order might have come after the others
                 audit.enter(message.json())
-        rows = await client.table(market).get_many(TRADERS, linearizable=True)
+        rows = await client.table(market).get_many(TRADERS)
         return audit.agrees_with({trader: row.json() for trader, row in rows.items()})
 
 

@@ -37,7 +37,9 @@ def slot_of(subscription):
     return subscription._only.reader._slot
 
 
-def test_subscriptions_fill_connections_up_to_the_nodes_limit_and_the_last_closes_each(cluster, backend):
+def test_subscriptions_fill_connections_up_to_the_nodes_limit_and_the_last_closes_each(cluster, backend, monkeypatch):
+    monkeypatch.setattr("lanyinglog.client.network.subscription_pool.LINGER_S", 0)
+
     async def main():
         async with connect(cluster) as client, connect(cluster) as writer:
             async with AsyncExitStack() as stack:
@@ -192,3 +194,19 @@ def test_reads_go_to_the_node_of_the_subscriptions(three):
                 assert client._tables.reader._shared.address == subscription.server
 
     go("trio", main)
+
+
+def test_a_subscription_reuses_the_connection_of_one_that_has_just_ended(cluster, backend, monkeypatch):
+    monkeypatch.setattr("lanyinglog.client.network.subscription_pool.LINGER_S", 60)
+
+    async def main():
+        async with connect(cluster) as client:
+            await client.publish_batch([("a", b"1"), ("b", b"2")])
+            used = set()
+            for topic, payload in [("a", b"1"), ("b", b"2"), ("a", b"1")]:
+                async with client.subscribe(topic) as messages:
+                    assert (await anext(messages)).payload == payload
+                    used.add(slot_of(messages).shared)
+            assert len(used) == 1
+
+    go(backend, main)

@@ -8,13 +8,13 @@ from support.client.table_scenarios import go
 import lanyinglog
 import lanyinglog.sync
 from lanyinglog.client.given_jobs import GivenJobs
-from lanyinglog.client.network import pool
 from lanyinglog.client.read_your_writes import SeenSeqs
 from lanyinglog.client.tables.watch import ScanProgress
 from lanyinglog.errors import BadRequest, Rewound, StorageFull, Trimmed, Unavailable
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.tables import RowPage
 from lanyinglog.session import tables as served_tables
+from lanyinglog.session.handlers import reads as served_reads
 
 OLD, RESTORED = (Era(1, 1),), (Era(1, 1), Era(2, 11))
 
@@ -36,7 +36,7 @@ def test_a_row_is_put_read_replaced_and_deleted(cluster, backend):
         assert await table.get("€") is None
         await table.put("€", b"1")
         ack = await table.put("€", b"2", headers={"unit": "x"})
-        assert await table.get("€", linearizable=True) == ("€", b"2", ack.seq, ack.timestamp, {"unit": "x"})
+        assert await table.get("€") == ("€", b"2", ack.seq, ack.timestamp, {"unit": "x"})
         assert [row.key async for row in table.scan()] == ["€"]
         await table.delete("€")
         assert await table.get("€") is None
@@ -80,11 +80,29 @@ def test_a_client_reads_its_own_write_at_another_node_than_one_that_lags(three, 
     lagging = three.nodes[1]
     lagging.stays_at, lagging.tables = 0, type(three.log.tables)(lagging)
     with lanyinglog.sync.connect(lagging.address) as writer, lanyinglog.sync.connect(lagging.address) as other:
-        assert writer.table("t").get("k") is None
+        assert writer.table("t").get("k", linearizable=False) is None
         ack = writer.table("t").put("k", b"v")
-        assert other.table("t").get("k") is None
-        assert writer.table("t").get("k").seq == ack.seq
-        assert other.table("t").get("k", linearizable=True).seq == ack.seq
+        assert other.table("t").get("k", linearizable=False) is None
+        assert writer.table("t").get("k", linearizable=False).seq == ack.seq
+
+
+@pytest.mark.parametrize("node_asks", [True, False], ids=["the node asks", "a node of 0.10.0"])
+@pytest.mark.parametrize(
+    "read",
+    [lambda table: [table.get("k")], lambda table: table.get_many(["k"]).values(), lambda table: table.scan()],
+    ids=["get", "get_many", "scan"],
+)
+def test_a_default_read_has_another_clients_write_although_its_node_lags(three, monkeypatch, read, node_asks):
+    monkeypatch.setattr("lanyinglog.session.tables.CATCH_UP_S_MAX", 0.01)
+    if not node_asks:
+        monkeypatch.setattr("lanyinglog.client.tables.reader.LINEARIZABLE_FEATURE", "unknown to the node")
+        monkeypatch.setattr("lanyinglog.session.handlers.reads._rows_after_asking", served_reads._wait_for_rows)
+    lagging = three.nodes[1]
+    lagging.stays_at, lagging.tables = 0, type(three.log.tables)(lagging)
+    with lanyinglog.sync.connect(three.servers) as writer, lanyinglog.sync.connect(lagging.address) as reader:
+        ack = writer.table("t").put("k", b"v")
+        assert reader.table("t").get("k", linearizable=False) is None
+        assert [row.seq for row in read(reader.table("t"))] == [ack.seq]
 
 
 def test_a_read_fails_in_time_if_no_node_answers(cluster):
@@ -239,19 +257,17 @@ def test_bad_input_is_named(client, call, kind, text):
         call(client)
 
 
-def test_linearizable_reads_in_quick_succession_share_a_connection_and_survive_its_loss(cluster, backend, monkeypatch):
-    monkeypatch.setattr(pool, "LINGER_S", 60)
-
+def test_linearizable_reads_in_quick_succession_share_a_connection_and_survive_its_loss(cluster, backend):
     async def main(client, table):
         await table.put("k", b"1")
         for _ in range(2):
-            await table.get("k", linearizable=True)
+            await table.get("k")
         before = cluster.proxies[0].connections
         for _ in range(10):
-            await table.get("k", linearizable=True)
+            await table.get("k")
         assert cluster.proxies[0].connections == before
         cluster.do(cluster.proxies[0].cut)
-        assert (await table.get("k", linearizable=True)).value == b"1"
+        assert (await table.get("k")).value == b"1"
 
     go(backend, cluster, main)
 
@@ -276,7 +292,7 @@ def test_a_read_asks_for_the_commit_of_a_message_but_not_for_what_a_subscription
     client.publish_batch([("orders", b"1"), ("other", b"2")])
     with lanyinglog.sync.connect(cluster.servers) as reader, reader.subscribe("orders") as messages:
         next(messages)
-        reader.table("t").get("k")
+        reader.table("t").get("k", linearizable=False)
     assert seqs == [1]
 
 
@@ -298,7 +314,7 @@ def test_a_handlers_read_includes_its_job_through_any_client_of_that_cluster(
         given = GivenJobs()
         given.note(log, lineage, 1, lineage)
         given.enter()
-        await table.get("k")
+        await table.get("k", linearizable=False)
 
     cluster.nodes[0].announced_eras = OLD
     fill(client, 2)
@@ -309,9 +325,11 @@ def test_a_handlers_read_includes_its_job_through_any_client_of_that_cluster(
     assert seqs == [min_seq]
 
 
-def test_a_client_that_has_been_given_nothing_reads_at_a_node_that_is_cut_off(cluster, client):
+def test_only_a_causal_read_is_answered_by_a_node_that_is_cut_off(cluster, client):
     fill(client, 1)
     cluster.do(cluster.cut_off, 0)
     cluster.lead(None)
     with lanyinglog.sync.connect(cluster.servers) as reader:
-        assert reader.table("t").get("k0000").value == b"0"
+        with pytest.raises(Unavailable, match="linearizable=False"):
+            reader.table("t").get("k0000", timeout=0.1)
+        assert reader.table("t").get("k0000", linearizable=False).value == b"0"

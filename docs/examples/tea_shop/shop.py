@@ -38,7 +38,7 @@ async def place(id: UUID, choice: Choice, request: Request) -> Order:
             batch.put("tea.orders", str(id), order)
             batch.add(f"tea.placed.{id}", order)
     except lanyinglog.Conflict:
-        earlier = await log.table("tea.orders").get(str(id), linearizable=True)
+        earlier = await log.table("tea.orders").get(str(id))
         if earlier is None:
             raise HTTPException(409, f"there is not enough {order.tea} left") from None
         return earlier.json(Order)
@@ -49,7 +49,7 @@ async def place(id: UUID, choice: Choice, request: Request) -> Order:
 async def follow(id: UUID, request: Request):
     """Each visitor has a subscription. It starts at the first message, so a page that reconnects misses nothing."""
     log = request.state.log
-    if await log.table("tea.orders").get(str(id), linearizable=True) is None:
+    if await log.table("tea.orders").get(str(id)) is None:
         raise HTTPException(404, "there is no such order")
 
     async def events():

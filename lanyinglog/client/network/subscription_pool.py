@@ -3,8 +3,8 @@
 A subscription takes a slot of a connection. Its `Multiplexer` reads all the time, and puts each frame into its
 slot. So a subscriber that does not read holds up no other, and its credit limits what waits in its slot (P8).
 
-Connections open as they are needed, and close with their last subscription. A subscription that fails at a node retires
-the connections to that node: they get no new subscriptions, and those that they have are not disturbed.
+Connections open as they are needed, and close `LINGER_S` after their last subscription. A subscription that fails at a
+node retires the connections to that node: they get no new subscriptions, and those that they have are not disturbed.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import anyio
 import anyio.lowlevel
 
 from lanyinglog.client.eventloop import NativeEvent, events
+from lanyinglog.client.eventloop import Alarm
 from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import RECEIVE_BYTES, NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost
@@ -30,6 +31,8 @@ from lanyinglog.wire.connection import Received
 from lanyinglog.wire.replies import ConnectionLimits, Pong, Push, Unsubscribed
 from lanyinglog.wire.requests import Credit, Subscribe, Unsubscribe
 
+LINGER_S = 1.0
+"""How long a connection without subscriptions stays. A new one costs several times as much as a subscription."""
 UNREAD_BYTES_MAX = 32 << 20
 """The most unread bytes in a slot. Only a node that ignores the subscription's credit can reach it."""
 FRAME_OVERHEAD_BYTES = 64
@@ -159,7 +162,8 @@ class SharedConnection(Multiplexer):
         self._busy_s_at_last_frame = 0.0
         self._lineage = lineage
         self._slots: dict[int, SubscriptionSlot] = {}
-        self._is_unused = anyio.Event()
+        self._unused_since = math.inf
+        self._may_close = Alarm()
         self._knew_of_routes = conn.routes_changed
         self._inside_frame_at: float | None = None  # when the last read was, if it ended inside a frame
         self._has_large_pushes = False
@@ -180,11 +184,21 @@ class SharedConnection(Multiplexer):
 
     def release(self, slot: SubscriptionSlot) -> None:
         del self._slots[slot.request]
-        if self._slots:
-            self.send(Unsubscribe(), slot.request)
-        else:
-            self.is_retired = True
-            self._is_unused.set()
+        self.send(Unsubscribe(), slot.request)
+        if not self._slots:
+            if self.conn.link.wants_small_frames:  # the pushes that are under way would hold up the next subscription
+                self.is_retired = True
+            self._unused_since = anyio.current_time()
+            self._may_close.ring()
+
+    async def _wait_unused(self) -> None:
+        while True:
+            closes_at = self._unused_since + LINGER_S
+            if self._slots:
+                closes_at = math.inf
+            elif self.is_retired or closes_at <= anyio.current_time():
+                return
+            await self._may_close.wait(closes_at)
 
     def send(self, message: WireMessage, request: int) -> None:
         if isinstance(message, Subscribe) and message.push_bytes is None:
@@ -192,9 +206,9 @@ class SharedConnection(Multiplexer):
         super().send(message, request)
 
     async def serve(self, watch: Callable[[], Awaitable[None]]) -> None:
-        """Serves the slots until none is left, or until the connection or ``watch`` raises `ConnectionLost`."""
+        """Serves the slots until it has none for `LINGER_S`, or until the connection or ``watch`` raises `ConnectionLost`."""
         with suppress(ConnectionLost):
-            await self.run(self._is_unused.wait, watch, after_read=self._after_read)
+            await self.run(self._wait_unused, watch, after_read=self._after_read)
 
     def _tell_end(self) -> None:
         self.is_retired = True
