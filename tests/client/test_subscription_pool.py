@@ -191,7 +191,7 @@ def test_reads_go_to_the_node_of_the_subscriptions(three):
         for _ in range(8):
             async with connect(three) as client, client.subscribe("t") as subscription:
                 await client.table("orders").get("1")
-                assert client._tables.reader._shared.address == subscription.server
+                assert client._tables.linearizable_reader._shared.address == subscription.server
 
     go("trio", main)
 

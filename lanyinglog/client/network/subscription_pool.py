@@ -18,8 +18,7 @@ from dataclasses import replace
 import anyio
 import anyio.lowlevel
 
-from lanyinglog.client.eventloop import NativeEvent, events
-from lanyinglog.client.eventloop import Alarm
+from lanyinglog.client.eventloop import Alarm, NativeEvent, events
 from lanyinglog.client.network.client_state import Need
 from lanyinglog.client.network.connection import RECEIVE_BYTES, NodeConnection
 from lanyinglog.client.network.failures import ConnectionLost
@@ -206,7 +205,7 @@ class SharedConnection(Multiplexer):
         super().send(message, request)
 
     async def serve(self, watch: Callable[[], Awaitable[None]]) -> None:
-        """Serves the slots until it has none for `LINGER_S`, or until the connection or ``watch`` raises `ConnectionLost`."""
+        """Serves the slots until it has had none for `LINGER_S`, or the connection or ``watch`` is lost."""
         with suppress(ConnectionLost):
             await self.run(self._wait_unused, watch, after_read=self._after_read)
 
