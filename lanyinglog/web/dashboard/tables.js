@@ -19,7 +19,7 @@ export const isOfPush = (stat) => stat.table.startsWith("push.")
 export async function open({ table, prefix = "", after = "" }) {
   fill($("scan"), { table, prefix })
   refresh()
-  const page = table ? await askRows(`tables/${encodeURIComponent(table)}`, { prefix, after, count: ROWS_SHOWN }) : {}
+  const page = table ? await askRows(`tables/${encodeURIComponent(table)}`, { prefix, after, count: ROWS_SHOWN, linearizable: false }) : {}
   $("rows").replaceChildren(...(page.rows ?? []).map((row) => rowItem(row, table)))
   setLink($("next-rows"), page.after && addressOf("tables", { table, prefix, after: page.after }))
   if (!table) write($("about-rows"), t`Choose a table to see its rows.`)

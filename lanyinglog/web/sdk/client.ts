@@ -65,7 +65,14 @@ import {
 } from "./rooms.js"
 import { RowReader } from "./tables/row_reader.js"
 import { type Change, type PutOptions, Row, type RowPage, changeDraft } from "./rows.js"
-import { DELETE, type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./tables/table.js"
+import {
+  DELETE,
+  type IncrementOptions,
+  type ReadOptions,
+  type Readers,
+  Table,
+  type WriteOptions,
+} from "./tables/table.js"
 import { type Action, NOTIFY_OPTIONS, type NotifyOptions, notification, notificationId } from "./push/notification.js"
 import { Presence, type PresenceChange } from "./presence.js"
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push/push.js"
@@ -201,7 +208,7 @@ export class Client {
   private readonly _logs: Logs
   /** The log that `log` has bound this client to. */
   private _only: string | undefined
-  private readonly _rowReader: RowReader
+  private readonly _readers: Readers
   private readonly _updates: RowUpdates
   private readonly _history: HistoryReads
   private readonly _requester: Requester
@@ -219,8 +226,8 @@ export class Client {
     if (onState) this.onState(onState)
     this._updates = new RowUpdates(this._logs, timeout)
     this._servers = this._logs.main
-    this._rowReader = new RowReader(this._servers)
-    this._history = new HistoryReads(this._logs, this._rowReader, timeout)
+    this._readers = { _causal: new RowReader(this._servers), _linearizable: new RowReader(this._servers, true) }
+    this._history = new HistoryReads(this._logs, this._readers._causal, timeout)
     this._requester = new Requester(this._logs, this._send.bind(this))
     this.push = new Push({ servers: this._servers, timeout, signal: this._closed.signal, pause, sleep })
     this.webhooks = new Webhooks(this.push)
@@ -466,7 +473,7 @@ export class Client {
   /** Returns the table `name`, which keeps the newest value for each key. A table needs no creating. */
   table(name: string): Table {
     checkOptions(arguments[1])
-    return new Table(name, this._servers, this._rowReader, this._send.bind(this), this._timeout, this._updates)
+    return new Table(name, this._servers, this._readers, this._send.bind(this), this._timeout, this._updates)
   }
 
   /**

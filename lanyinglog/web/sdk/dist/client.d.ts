@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources de982f0c29997037 */
+/* lanyinglog, Apache-2.0, sources 190ce6fc1319ccfe */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -112,7 +112,7 @@ export declare class Client {
     private readonly _logs;
     /** The log that `log` has bound this client to. */
     private _only;
-    private readonly _rowReader;
+    private readonly _readers;
     private readonly _updates;
     private readonly _history;
     private readonly _requester;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources de982f0c29997037 */
+/* lanyinglog, Apache-2.0, sources 190ce6fc1319ccfe */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -221,12 +221,15 @@ export class NodeConnection {
    * all earlier ones, so no caller tests for those.
    */
   private _requireRecentServer(): void {
-    const features = (this.welcome.features ?? []) as string[]
-    if (features.includes("small_requests")) return
+    if (this._supports("small_requests")) return
     const why = "the server is too old for this client: upgrade the nodes and edges first"
     this._tooOld = new LanyingError("unsupported_version", `${this.address}: ${why}`)
     this.close(why)
     throw this._tooOld
+  }
+
+  _supports(feature: string): boolean {
+    return ((this.welcome.features ?? []) as string[]).includes(feature)
   }
 
   /** Throws unless `status`, which the node has just sent, is that of a leader. */

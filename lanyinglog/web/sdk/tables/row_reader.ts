@@ -5,7 +5,10 @@
  * another. A read that needs a newer token, or a node that is further ahead, opens the next connection, and the old one
  * serves the other reads until then.
  *
- * In an app, which has few sockets, a read first tries the connection of the subscriptions.
+ * Linearizable reads have a reader of their own, because a node holds up a connection on which many reads wait for a
+ * leader. The node asks the leader for them. If it can't, the client does, and so waits and fails as with a write.
+ *
+ * In an app, which has few sockets, a causal read first tries the connection of the subscriptions.
  *
  * On a slow link, a scan asks for as many rows as fit into a small frame, judging by the connection's last page.
  *
@@ -13,7 +16,7 @@
  * caller gets only its own error.
  */
 import type { Headers } from "../batch.js"
-import { crc32c, pack, unpack } from "../codec.js"
+import { crc32c, lastOf, pack, unpack } from "../codec.js"
 import { Kind, type NodeConnection } from "../network/connection.js"
 import { type Servers, isPermanent } from "../network/discovery.js"
 import { damaged, notSent } from "../errors.js"
@@ -31,7 +34,7 @@ const TIMER_MS_MAX = 2 ** 31 - 1
  * larger.
  */
 const GROWTH_MAX = 4
-/** The most gets in one request. With more in flight, the node answers one request while the client reads another. */
+/** The most keys in a shared request. With more in flight, the node answers one request while the client reads another. */
 const MERGED_MAX = 128
 /** How long a read after a job of a further log waits for the leader of `main`. */
 const LEADER_S_MAX = 1
@@ -47,9 +50,11 @@ export interface RowQuery {
   /** Reads what this message has put, which later writes may have replaced. */
   put_seq?: number
 }
-/** One attempt at a read, which must be as new as the message `seenSeq`. */
-type Ask<T> = (conn: NodeConnection, seenSeq: number) => Promise<T>
-type Get = [key: string, resolve: (row: Row | null) => void, reject: (error: unknown) => void]
+/** One attempt at a read, which must be as new as the message `seenSeq`, and with `linearizable` as the leader. */
+type Ask<T> = (conn: NodeConnection, seenSeq: number, linearizable?: true) => Promise<T>
+/** The rows of some keys. Unless `after` is null, the keys beyond it are not read yet. */
+type Found = Omit<RowPage, "seq">
+type Get = [keys: string[], resolve: (found: Found) => void, reject: (error: unknown) => void]
 type WireRow = [key: string, value: Uint8Array, seq: number, timestamp: bigint, headers: Headers]
 
 export class RowReader {
@@ -67,10 +72,16 @@ export class RowReader {
   private readonly _gets = new Map<string, Get[]>()
   private readonly _idleTimer = new IdleTimer(() => this._conn?.close())
 
-  constructor(private readonly _servers: Servers) {}
+  constructor(
+    private readonly _servers: Servers,
+    private readonly _isLinearizable = false,
+  ) {}
 
-  /** Reads the row of `key`, which is no older than anything the client has seen. Concurrent gets share a request. */
-  get(table: string, key: string, minSeq: number, timeout: number): Promise<Row | null> {
+  /**
+   * Reads the rows of the sorted `keys` at one seq, which is no older than anything the client has seen. Concurrent gets
+   * share a request, but none joins a request that has been sent.
+   */
+  get(table: string, keys: string[], minSeq: number, timeout: number): Promise<Found> {
     const kind = `${table} ${minSeq} ${timeout}`
     let gets = this._gets.get(kind)!
     if (!gets) {
@@ -82,32 +93,30 @@ export class RowReader {
         this._send({ table, minSeq }, timeout, gets, this._conn?.link._wantsSmallFrames ? 1 : MERGED_MAX)
       })
     }
-    return new Promise((resolve, reject) => gets.push([key, resolve, reject]))
+    return new Promise((resolve, reject) => gets.push([keys, resolve, reject]))
   }
 
-  /** Sends `gets` in requests of `mergedMax`. Those that a reply has no room for go again, with fewer others. */
-  private _send(query: RowQuery, timeout: number, gets: Get[], mergedMax: number): void {
-    for (let at = 0; at < gets.length; at += mergedMax) {
-      const some = gets.slice(at, at + mergedMax)
+  /** Sends `gets` in requests of up to `keysMax` keys. A get is never split, so a larger one goes alone. */
+  private _send(query: RowQuery, timeout: number, gets: Get[], keysMax: number): void {
+    for (let at = 0; at < gets.length;) {
+      const first = at
+      const keys: string[] = []
+      do keys.push(...gets[at++][0])
+      while (at < gets.length && keys.length + gets[at][0].length <= keysMax)
+      const some = gets.slice(first, at)
       const isMerged = some.length > 1
-      const ask: Ask<Omit<RowPage, "seq">> = (conn, seq) =>
-        this._ask(conn, { ...query, keys: some.map(([key]) => key) }, seq).catch((error) => {
+      const ask: Ask<Found> = (conn, seq, linearizable) =>
+        this._ask(conn, { ...query, keys }, seq, linearizable).catch((error) => {
           if (!isMerged || !(isPermanent(error) || error.code === "store")) throw error
-          return { rows: [], after: "" } // one key may be the cause, so each goes again alone
+          return { rows: [], after: "" } // one key may be the cause, so each get goes again alone
         })
       this.read(timeout, ask).then(
-        ({ rows, after }) => {
-          const found = new Map(rows.map((row) => [row.key, row]))
-          const taken = new Set<Row>()
-          const left = some.filter(([key, resolve]) => {
-            if (isMerged && after !== null && compareKeys(key, after) > 0) return true
-            let row = found.get(key)
-            // A caller may change its row.
-            if (taken.has(row!)) row = new Row(key, row!.value.slice(), row!.seq, row!.timestamp, { ...row!.headers })
-            if (row) taken.add(row)
-            resolve(row ?? null)
-          })
-          this._send(query, timeout, left, some.length - left.length || 1)
+        (found) => {
+          if (!isMerged) return some[0][1](found)
+          // Those that the reply had no room for go again, with fewer others.
+          const left = shareOut(found, some)
+          const keysLeft = left.reduce((count, [keys]) => count + keys.length, 0)
+          this._send(query, timeout, left, keys.length - keysLeft)
         },
         (error) => some.forEach(([, , reject]) => reject(error)),
       )
@@ -119,7 +128,11 @@ export class RowReader {
    * from.
    */
   readPage(query: RowQuery, timeout: number, wanted?: () => boolean): Promise<[RowPage, Lineage]> {
-    return this.read(timeout, async (conn, seq) => [await this._ask(conn, query, seq), conn.lineage], wanted)
+    return this.read(
+      timeout,
+      async (conn, seq, linearizable) => [await this._ask(conn, query, seq, linearizable), conn.lineage],
+      wanted,
+    )
   }
 
   /** Calls `ask` with one connection after another, until it has a result or a permanent error. */
@@ -142,7 +155,7 @@ export class RowReader {
     this._calls.add(waits)
     this._idleTimer._stop()
     try {
-      if (this._servers.seen._hasForeignJob) this._learning = this._learnNewest(timeout).catch(() => {})
+      if (!this._isLinearizable && this._servers.seen._hasForeignJob) this._catchUpWithJobs(timeout)
       return await Promise.race([late, this._retry(ask, waits)])
     } finally {
       this._calls.delete(waits)
@@ -153,13 +166,18 @@ export class RowReader {
   }
 
   /**
-   * Asks the leader of `main` for its newest seq, which later reads then include. The seq of a further log's job says
-   * nothing about `main`. Without a leader, reads go on, because that log does.
+   * Makes later reads include the newest seq of `main`, about which the seq of a further log's job says nothing. Without
+   * a leader of `main`, reads go on, because that log does.
    */
-  private async _learnNewest(readTimeout: number): Promise<void> {
+  private _catchUpWithJobs(readTimeout: number): void {
+    this._servers.seen._hasForeignJob = false
+    this._learning = this._learnNewest(Math.min(LEADER_S_MAX, readTimeout / 2)).catch(() => {})
+  }
+
+  /** Asks the leader for its newest seq, which later reads then include. */
+  private async _learnNewest(timeout: number, wanted?: () => boolean): Promise<void> {
     const { seen } = this._servers
-    seen._hasForeignJob = false
-    const { last_seq } = await this._servers.ask(Kind.newest, {}, Math.min(LEADER_S_MAX, readTimeout / 2))
+    const { last_seq } = await this._servers.ask(Kind.newest, {}, timeout, undefined, wanted)
     seen.note(seen.lineage, last_seq as number)
   }
 
@@ -167,7 +185,9 @@ export class RowReader {
     if (this._learning) await this._learning
     const earlier = this._openings // their tokens may lack a right that the user has now
     let failed: NodeConnection | undefined
-    if (IS_MINI && !this._conn?._isOpen) {
+    let needsLeader = this._isLinearizable
+    let hasNodeFailedToAsk = false
+    if (IS_MINI && !needsLeader && !this._conn?._isOpen) {
       const shared = this._servers.pool.newest
       if (shared?._isOpen && !shared.link._wantsSmallFrames)
         try {
@@ -182,14 +202,20 @@ export class RowReader {
       const conn = this._conn
       if (!conn || conn === failed || !conn._isOpen || (IS_MINI && conn.isDraining)) continue
       const hasNewToken = this._connNumber > earlier
+      // A node without the feature would ignore the flag.
+      if (needsLeader && (hasNodeFailedToAsk || !conn._supports("linearizable"))) {
+        await this._learnNewest(Infinity, wanted)
+        needsLeader = false
+      }
       try {
         conn.unconfirmed++
-        return await ask(conn, this._seenSeq(conn))
+        return await ask(conn, this._seenSeq(conn), needsLeader || undefined)
       } catch (error) {
         const failure = newFailure(conn.address, kindOf(error), `${conn.address}: ${(error as Error).message}`)
         if (failure.kind === "not_leader" || failure.kind === "no_leader") this._servers._noteFailure(failure, false)
         else if (!isPermanent(error)) conn._fail(error)
         else if (!this._servers._mayGainRight(error) || hasNewToken) throw error
+        hasNodeFailedToAsk ||= failure.kind === "no_leader"
         failed = conn
       } finally {
         if (!--conn.unconfirmed && this._conn !== conn) conn.close()
@@ -221,9 +247,10 @@ export class RowReader {
     conn: NodeConnection,
     { keys, minSeq = 0, ...fields }: RowQuery,
     seenSeq: number,
+    linearizable?: true,
   ): Promise<RowPage> {
     const { seen } = this._servers
-    const asked = { log: this._servers.log, ...fields, min_seq: Math.max(minSeq, seenSeq) }
+    const asked = { log: this._servers.log, ...fields, min_seq: Math.max(minSeq, seenSeq), linearizable }
     const packed = keys && pack(keys)
     const rowsMax = conn.link._wantsSmallFrames ? this._rowsMax : Infinity
     if (!keys) conn._expectsLarge = rowsMax === Infinity
@@ -242,4 +269,23 @@ export class RowReader {
     seen.confirm(conn.lineage, rows)
     return { rows, seq, after }
   }
+}
+
+/** Gives each of `gets` its rows, if the reply to their shared request covers all its keys. Returns the others. */
+function shareOut({ rows, after }: Found, gets: Get[]): Get[] {
+  const byKey = new Map(rows.map((row) => [row.key, row]))
+  const taken = new Set<Row>()
+  return gets.filter(([keys, resolve]) => {
+    if (after !== null && compareKeys(lastOf(keys)!, after) > 0) return true
+    const own: Row[] = []
+    for (const key of keys) {
+      let row = byKey.get(key)
+      if (!row) continue
+      // A caller may change its row.
+      if (taken.has(row)) row = new Row(key, row.value.slice(), row.seq, row.timestamp, { ...row.headers })
+      taken.add(row)
+      own.push(row)
+    }
+    resolve({ rows: own, after: null })
+  })
 }

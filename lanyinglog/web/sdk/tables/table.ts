@@ -3,7 +3,7 @@ import { type Draft, type Payload, keptHeaders } from "../batch.js"
 import { type Condition, conditionOf, incrementOf } from "../conditions.js"
 import { Kind } from "../network/connection.js"
 import { HAS_BEGUN, Need, type Servers, hasBegun, isPermanent } from "../network/discovery.js"
-import { LanyingError, badRequest, checkList, checkOptions } from "../errors.js"
+import { LanyingError, badRequest, checkList, checkOptions, unavailable } from "../errors.js"
 import type { Ack } from "../producer/publisher.js"
 import type { RowReader } from "./row_reader.js"
 import {
@@ -34,23 +34,32 @@ export interface IncrementOptions {
   timeout?: number
 }
 export interface ReadOptions {
-  /** Includes every write that was acknowledged to any client before the call. It costs a round trip to the leader. */
+  /**
+   * With false, the read is causal, and needs no leader. It includes all that this client has written or read before,
+   * and the commits of its jobs and messages, but may lack other clients' latest writes.
+   */
   linearizable?: boolean
   /** Includes every write up to this seq, for example one that another program has passed on. */
   minSeq?: number
   timeout?: number
 }
 
+/** @internal A client's readers, one for each kind of read. */
+export interface Readers {
+  _causal: RowReader
+  _linearizable: RowReader
+}
+
 /**
- * A replicated key-value store with a change feed. A read includes all that this client has written or read before,
- * and the commits of its jobs and messages. It may lack other clients' latest writes, unless its options ask for them.
+ * A replicated key-value store with a change feed. Gets and scans are linearizable by default: they include every write
+ * that was acknowledged to any client before the call. Without a leader, they wait and fail as writes do.
  */
 export class Table {
   /** @internal */
   constructor(
     readonly name: string,
     private readonly _servers: Servers,
-    private readonly _reader: RowReader,
+    private readonly _readers: Readers,
     private readonly _publish: (drafts: Draft[], options?: WriteOptions, conditions?: Condition[]) => Promise<Ack[]>,
     private readonly _timeout: number,
     private readonly _updates: RowUpdates,
@@ -87,7 +96,8 @@ export class Table {
     const [ack] = await this._publish([draft], { timeout }, [increment])
     try {
       // The log has the increment as a put of its sum. client/tables/sums.py gives the reasons.
-      const [{ rows }] = await this._reader.readPage({ table: this.name, keys: [key], put_seq: ack.seq }, timeout)
+      const query = { table: this.name, keys: [key], put_seq: ack.seq }
+      const [{ rows }] = await this._readers._causal.readPage(query, timeout)
       const put = rows.find((row) => row.timestamp === ack.timestamp)
       if (!put) throw new Error("the log no longer has its message")
       if (typeof by === "bigint") return BigInt(put.text)
@@ -156,21 +166,30 @@ export class Table {
 
   /** Returns the row of `key`, or null. Concurrent gets share requests. */
   async get(key: string, options: ReadOptions = {}): Promise<Row | null> {
-    return this._reader.get(this.name, checkKey(key), ...(await this._begin(options)))
+    const keys = [checkKey(key)]
+    const { rows } = await this._read(options, (reader, minSeq, timeout) =>
+      reader.get(this.name, keys, minSeq, timeout),
+    )
+    return rows[0] ?? null
   }
 
-  /** Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. */
+  /**
+   * Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. Concurrent
+   * calls share requests, also with `get`.
+   */
   async getMany(keys: Iterable<string>, options: ReadOptions = {}): Promise<Map<string, Row>> {
     const left = Array.from(new Set(checkList("keys", keys)), (key) => checkKey(key)).sort(compareKeys)
-    const [minSeq, timeout] = await this._begin(options)
-    const found = new Map<string, Row>()
-    while (left.length) {
-      const some = left.slice(0, ROWS_MAX)
-      const [{ rows, after }] = await this._reader.readPage({ table: this.name, keys: some, minSeq }, timeout)
-      for (const row of rows) found.set(row.key, row)
-      left.splice(0, some.filter((key) => after === null || compareKeys(key, after) <= 0).length || some.length)
-    }
-    return found
+    return this._read(options, async (reader, minSeq, timeout) => {
+      const found = new Map<string, Row>()
+      while (left.length) {
+        const some = left.slice(0, ROWS_MAX)
+        const { rows, after } = await reader.get(this.name, some, minSeq, timeout)
+        for (const row of rows) found.set(row.key, row)
+        left.splice(0, some.filter((key) => after === null || compareKeys(key, after) <= 0).length || some.length)
+        reader = this._readers._causal // which reads nothing older than the first part
+      }
+      return found
+    })
   }
 
   /** Returns up to `limit` rows whose keys begin with `prefix`. Unless its `after` is null, pass that to continue. */
@@ -180,8 +199,12 @@ export class Table {
     checkKey(after ?? "", 0)
     if (!(Number.isInteger(limit) && limit >= 1 && limit <= ROWS_MAX))
       throw badRequest(`a page has 1 to ${ROWS_MAX} rows, not ${limit}`)
-    const [minSeq, timeout] = await this._begin(options, " after limit")
-    return (await this._reader.readPage({ table: this.name, prefix, after, limit, minSeq }, timeout))[0]
+    const [page] = await this._read(
+      options,
+      (reader, minSeq, timeout) => reader.readPage({ table: this.name, prefix, after, limit, minSeq }, timeout),
+      " after limit",
+    )
+    return page
   }
 
   /** Yields the rows whose keys begin with `prefix`, sorted by key. A later page may be as of a later seq. */
@@ -189,7 +212,8 @@ export class Table {
     for (let { rows, after } = await this.page(prefix, options); ;) {
       yield* rows
       if (after === null) return
-      const next = { after, timeout: options.timeout, [HAS_BEGUN]: true }
+      // A causal read is no older than the first page.
+      const next = { after, linearizable: false, timeout: options.timeout, [HAS_BEGUN]: true }
       ;({ rows, after } = await this.page(prefix, next))
     }
   }
@@ -199,20 +223,28 @@ export class Table {
     checkOptions(options, "onReset timeout")
     const { onReset, timeout = this._servers.isWeb ? Infinity : this._timeout } = options
     const isExact = options[Symbol.for("exactKey")]
-    return new Watch(this._servers, this._reader, this.name, checkKey(prefix, 0), timeout, onReset, isExact)
+    return new Watch(this._servers, this._readers._causal, this.name, checkKey(prefix, 0), timeout, onReset, isExact)
   }
 
-  /**
-   * Checks the options of a read, and returns the seq that it must include and its timeout. For a linearizable read it
-   * asks the leader.
-   */
-  private async _begin(options: ReadOptions, others = ""): Promise<[number, number]> {
+  /** Checks the options of a read, and runs it with the reader that they choose. `others` are its further options. */
+  private async _read<T>(
+    options: ReadOptions,
+    read: (reader: RowReader, minSeq: number, timeout: number) => Promise<T>,
+    others = "",
+  ): Promise<T> {
     checkOptions(options, `linearizable minSeq timeout${others}`)
     const { linearizable, minSeq = 0, timeout = this._timeout } = options
     if (!Number.isSafeInteger(minSeq) || minSeq < 0) throw badRequest(`minSeq must be a seq, not ${minSeq}`)
-    const failing = !hasBegun(options) && this._servers._failFast(linearizable ? Need.leader : Need.anyNode)
-    if (failing) return failing
-    const { last_seq = 0 } = linearizable ? await this._servers.ask(Kind.newest, {}, timeout) : {}
-    return [Math.max(minSeq, last_seq as number), timeout]
+    const isCausal = linearizable === false
+    const reader = isCausal ? this._readers._causal : this._readers._linearizable
+    const failing = !hasBegun(options) && this._servers._failFast(isCausal ? Need.anyNode : Need.leader)
+    try {
+      return await (failing || read(reader, minSeq, timeout))
+    } catch (error) {
+      // Calls such as `update` name the option, so their callers, who can't pass it, do not get this advice.
+      const { code, message } = error as LanyingError
+      if (code !== "unavailable" || linearizable != null || this._servers._isClosed) throw error
+      throw unavailable(`${message}. With linearizable: false, a read needs no leader, but may be stale`, "definite")
+    }
   }
 }

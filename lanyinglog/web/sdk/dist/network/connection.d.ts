@@ -154,6 +154,7 @@ export declare class NodeConnection {
      * all earlier ones, so no caller tests for those.
      */
     private _requireRecentServer;
+    _supports(feature: string): boolean;
     /** Throws unless `status`, which the node has just sent, is that of a leader. */
     _requireLeader(status: Fields): void;
     /**

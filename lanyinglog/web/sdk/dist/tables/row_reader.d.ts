@@ -1,7 +1,7 @@
 import { type NodeConnection } from "../network/connection.js";
 import { type Servers } from "../network/discovery.js";
 import type { Lineage } from "../lineage.js";
-import { Row, type RowPage } from "../rows.js";
+import { type RowPage } from "../rows.js";
 /** A read of rows: a get if it has `keys`, and otherwise a scan. */
 export interface RowQuery {
     table: string;
@@ -13,10 +13,13 @@ export interface RowQuery {
     /** Reads what this message has put, which later writes may have replaced. */
     put_seq?: number;
 }
-/** One attempt at a read, which must be as new as the message `seenSeq`. */
-type Ask<T> = (conn: NodeConnection, seenSeq: number) => Promise<T>;
+/** One attempt at a read, which must be as new as the message `seenSeq`, and with `linearizable` as the leader. */
+type Ask<T> = (conn: NodeConnection, seenSeq: number, linearizable?: true) => Promise<T>;
+/** The rows of some keys. Unless `after` is null, the keys beyond it are not read yet. */
+type Found = Omit<RowPage, "seq">;
 export declare class RowReader {
     private readonly _servers;
+    private readonly _isLinearizable;
     private _opening;
     private _conn;
     private _learning?;
@@ -30,10 +33,13 @@ export declare class RowReader {
     /** The gets that are not sent yet, by table and options. */
     private readonly _gets;
     private readonly _idleTimer;
-    constructor(_servers: Servers);
-    /** Reads the row of `key`, which is no older than anything the client has seen. Concurrent gets share a request. */
-    get(table: string, key: string, minSeq: number, timeout: number): Promise<Row | null>;
-    /** Sends `gets` in requests of `mergedMax`. Those that a reply has no room for go again, with fewer others. */
+    constructor(_servers: Servers, _isLinearizable?: boolean);
+    /**
+     * Reads the rows of the sorted `keys` at one seq, which is no older than anything the client has seen. Concurrent gets
+     * share a request, but none joins a request that has been sent.
+     */
+    get(table: string, keys: string[], minSeq: number, timeout: number): Promise<Found>;
+    /** Sends `gets` in requests of up to `keysMax` keys. A get is never split, so a larger one goes alone. */
     private _send;
     /**
      * Reads a page that is no older than anything the client has seen. Returns it with the eras of the log that it is
@@ -43,9 +49,11 @@ export declare class RowReader {
     /** Calls `ask` with one connection after another, until it has a result or a permanent error. */
     read<T>(timeout: number, ask: Ask<T>, wanted?: () => boolean): Promise<T>;
     /**
-     * Asks the leader of `main` for its newest seq, which later reads then include. The seq of a further log's job says
-     * nothing about `main`. Without a leader, reads go on, because that log does.
+     * Makes later reads include the newest seq of `main`, about which the seq of a further log's job says nothing. Without
+     * a leader of `main`, reads go on, because that log does.
      */
+    private _catchUpWithJobs;
+    /** Asks the leader for its newest seq, which later reads then include. */
     private _learnNewest;
     private _retry;
     /** Replaces `_conn`, unless all callers leave first. The old one closes after its last reply. */

@@ -16,20 +16,23 @@ export interface IncrementOptions {
     timeout?: number;
 }
 export interface ReadOptions {
-    /** Includes every write that was acknowledged to any client before the call. It costs a round trip to the leader. */
+    /**
+     * With false, the read is causal, and needs no leader. It includes all that this client has written or read before,
+     * and the commits of its jobs and messages, but may lack other clients' latest writes.
+     */
     linearizable?: boolean;
     /** Includes every write up to this seq, for example one that another program has passed on. */
     minSeq?: number;
     timeout?: number;
 }
 /**
- * A replicated key-value store with a change feed. A read includes all that this client has written or read before,
- * and the commits of its jobs and messages. It may lack other clients' latest writes, unless its options ask for them.
+ * A replicated key-value store with a change feed. Gets and scans are linearizable by default: they include every write
+ * that was acknowledged to any client before the call. Without a leader, they wait and fail as writes do.
  */
 export declare class Table {
     readonly name: string;
     private readonly _servers;
-    private readonly _reader;
+    private readonly _readers;
     private readonly _publish;
     private readonly _timeout;
     private readonly _updates;
@@ -61,7 +64,10 @@ export declare class Table {
     private _announceDrop;
     /** Returns the row of `key`, or null. Concurrent gets share requests. */
     get(key: string, options?: ReadOptions): Promise<Row | null>;
-    /** Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. */
+    /**
+     * Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. Concurrent
+     * calls share requests, also with `get`.
+     */
     getMany(keys: Iterable<string>, options?: ReadOptions): Promise<Map<string, Row>>;
     /** Returns up to `limit` rows whose keys begin with `prefix`. Unless its `after` is null, pass that to continue. */
     page(prefix?: string, options?: ReadOptions & {
@@ -72,9 +78,6 @@ export declare class Table {
     scan(prefix?: string, options?: ReadOptions): AsyncGenerator<Row, void, undefined>;
     /** Yields every current row whose key begins with `prefix`, and then each change. `row.deleted` marks a delete. */
     watch(prefix?: string, options?: WatchOptions): Watch;
-    /**
-     * Checks the options of a read, and returns the seq that it must include and its timeout. For a linearizable read it
-     * asks the leader.
-     */
-    private _begin;
+    /** Checks the options of a read, and runs it with the reader that they choose. `others` are its further options. */
+    private _read;
 }
