@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 190ce6fc1319ccfe */
+/* lanyinglog, Apache-2.0, sources 3112d9aa3badbbe4 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -426,8 +426,8 @@ export class Servers {
   ): Promise<Fields & { body?: Uint8Array }> {
     const deadline = now() + timeout
     const waits = () => now() < deadline && wanted()
-    const slots = kind === Kind.publish ? PUBLISH_SLOTS : 1
-    const isLarge = !IS_MINI && body?.some((part) => part.length > SMALL_BYTES_MAX)
+    const isLarge = body?.some((part) => part.length > SMALL_BYTES_MAX)
+    const slots = kind === Kind.publish || (kind === Kind.delay && !isLarge) ? PUBLISH_SLOTS : 1
     const pool = isLarge ? this._largePool : this._leaderPool
     let outcome: Outcome = "definite"
     for (const backoff = this.backoff(true); ; await backoff.wait()) {

@@ -13,8 +13,8 @@ import { IS_MINI } from "../platform/platform.js"
 /** How many requests one connection to the leader may have in flight. A node answers further ones with `busy`. */
 const REQUESTS_MAX = 4
 /**
- * The share of a slot that a publish takes. `REQUESTS_MAX` does not apply to publishes, so 64 of them share a
- * connection.
+ * The share of a slot that a publish or a small delayed message takes. `REQUESTS_MAX` does not apply to those, so 64 of
+ * them share a connection.
  */
 export const PUBLISH_SLOTS = 1 / 16
 /** The longest body of a request that does not count as large. */

@@ -147,12 +147,11 @@ export const WORD = /^[\p{L}\p{N}_]{1,64}$/u
 export const needsSeed = (): boolean => false
 export function setSeed(_seed: string): void {}
 export const randomBytes = (count: number): Uint8Array => crypto.getRandomValues(new Uint8Array(count))
-/**
- * Returns the SHA-256 of `data`. Our own `digest` takes over ten times as long, so it only stands in on a page from
- * plain HTTP, which has no `crypto.subtle`.
- */
+/** Up to this size, our own `digest` costs less than handing the work to a thread, as `crypto.subtle` does. */
+const DIGEST_BYTES_MAX = 1024
+/** Returns the SHA-256 of `data`. A page from plain HTTP has no `crypto.subtle`. */
 export async function sha256(data: Uint8Array): Promise<Uint8Array> {
-  if (!crypto.subtle) return digest(data)
+  if (data.length <= DIGEST_BYTES_MAX || !crypto.subtle) return digest(data)
   return new Uint8Array(await crypto.subtle.digest("SHA-256", data as BufferSource))
 }
 

@@ -1,4 +1,4 @@
-/** SHA-256 (FIPS 180-4), for apps and for pages from plain HTTP, which have no `crypto.subtle`. */
+/** SHA-256 (FIPS 180-4), for short inputs, and for apps and pages from plain HTTP, which have no `crypto.subtle`. */
 const PRIMES: number[] = []
 for (let number = 2; PRIMES.length < 64; number++) if (PRIMES.every((prime) => number % prime)) PRIMES.push(number)
 /**

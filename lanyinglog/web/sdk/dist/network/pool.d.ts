@@ -8,8 +8,8 @@
 import { type NodeConnection } from "./connection.js";
 import { type NodeFailure } from "./failure.js";
 /**
- * The share of a slot that a publish takes. `REQUESTS_MAX` does not apply to publishes, so 64 of them share a
- * connection.
+ * The share of a slot that a publish or a small delayed message takes. `REQUESTS_MAX` does not apply to those, so 64 of
+ * them share a connection.
  */
 export declare const PUBLISH_SLOTS: number;
 /** The longest body of a request that does not count as large. */

@@ -62,9 +62,6 @@ export declare const WORD: RegExp;
 export declare const needsSeed: () => boolean;
 export declare function setSeed(_seed: string): void;
 export declare const randomBytes: (count: number) => Uint8Array;
-/**
- * Returns the SHA-256 of `data`. Our own `digest` takes over ten times as long, so it only stands in on a page from
- * plain HTTP, which has no `crypto.subtle`.
- */
+/** Returns the SHA-256 of `data`. A page from plain HTTP has no `crypto.subtle`. */
 export declare function sha256(data: Uint8Array): Promise<Uint8Array>;
 export declare const defaultStorage: () => PlaceStorage | undefined;
