@@ -12,7 +12,7 @@ const states = []
 const onState = ({ name, cause }) => states.push(cause ? `${name} ${cause.kind}` : name)
 const client = await connect(servers, { onState, ...JSON.parse(options) })
 const publish = (options) => ending(client.publish("t", "x", options))
-const get = () => ending(client.table("t").get("k"))
+const get = () => ending(client.table("t").get("k", { linearizable: false }))
 
 const cases = {
   first: publish,
@@ -55,7 +55,7 @@ const cases = {
   read: async () => {
     await get()
     await until(5)
-    return ending(client.table("t").get("k", { timeout: 3 }))
+    return ending(client.table("t").get("k", { linearizable: false, timeout: 3 }))
   },
   "fail fast": async () => {
     await publish()

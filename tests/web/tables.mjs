@@ -16,7 +16,7 @@ const ack = await table.put("bytes", Uint8Array.of(255, 0), { headers: { a: "b" 
 const { value, seq, timestamp, headers } = await table.get("bytes")
 assert.deepEqual([[...value], seq, timestamp, headers], [[255, 0], ack.seq, ack.timestamp, { a: "b" }])
 await table.delete("bytes")
-assert.equal(await table.get("bytes", { linearizable: true }), null)
+assert.equal(await table.get("bytes", { linearizable: false }), null)
 for (const wrong of [() => table.put("a", ""), () => table.put("\ud800", "x"), () => table.get(""), () => table.page("", { limit: 0 })])
   await assert.rejects(wrong, { code: "bad_request" })
 await assert.rejects(table.get("a", { linearisable: true }), /unknown option linearisable/)

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 3112d9aa3badbbe4 */
+/* lanyinglog, Apache-2.0, sources c72953ceab6479d7 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -186,7 +186,10 @@ export class RowReader {
     const earlier = this._openings // their tokens may lack a right that the user has now
     let failed: NodeConnection | undefined
     let needsLeader = this._isLinearizable
-    let hasNodeFailedToAsk = false
+    const askLeader = async () => {
+      await this._learnNewest(Infinity, wanted)
+      needsLeader = false
+    }
     if (IS_MINI && !needsLeader && !this._conn?._isOpen) {
       const shared = this._servers.pool.newest
       if (shared?._isOpen && !shared.link._wantsSmallFrames)
@@ -202,11 +205,8 @@ export class RowReader {
       const conn = this._conn
       if (!conn || conn === failed || !conn._isOpen || (IS_MINI && conn.isDraining)) continue
       const hasNewToken = this._connNumber > earlier
-      // A node without the feature would ignore the flag.
-      if (needsLeader && (hasNodeFailedToAsk || !conn._supports("linearizable"))) {
-        await this._learnNewest(Infinity, wanted)
-        needsLeader = false
-      }
+      if (needsLeader && !conn._supports("linearizable")) await askLeader() // the node would ignore the flag
+      let hasNoLeader = false
       try {
         conn.unconfirmed++
         return await ask(conn, this._seenSeq(conn), needsLeader || undefined)
@@ -215,11 +215,12 @@ export class RowReader {
         if (failure.kind === "not_leader" || failure.kind === "no_leader") this._servers._noteFailure(failure, false)
         else if (!isPermanent(error)) conn._fail(error)
         else if (!this._servers._mayGainRight(error) || hasNewToken) throw error
-        hasNodeFailedToAsk ||= failure.kind === "no_leader"
+        hasNoLeader = failure.kind === "no_leader"
         failed = conn
       } finally {
         if (!--conn.unconfirmed && this._conn !== conn) conn.close()
       }
+      if (needsLeader && hasNoLeader) await askLeader()
     }
     throw notSent("the read was given up") // its caller has left
   }

@@ -3,21 +3,42 @@ package lanyinglog;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Consumer;
 import org.jetbrains.annotations.Nullable;
 
-/** The newest value for each key. A read includes every write that was acknowledged to any client before it. */
+/**
+ * The newest value for each key. A read includes every write that was acknowledged to any client before it, and so
+ * needs a leader. Those of {@link #causal} need none.
+ */
 public final class Table {
     private final String name;
     private final Transport transport;
     private final Publisher publisher;
     private final Streams streams;
+    private final boolean isLinearizable;
+    /** The seq of the newest write through this object, which it shares with those that {@link #causal} returns. */
+    private final AtomicLong writtenSeq;
 
     Table(String name, Publisher publisher, Streams streams) {
+        this(name, publisher, streams, true, new AtomicLong());
+    }
+
+    private Table(String name, Publisher publisher, Streams streams, boolean isLinearizable, AtomicLong writtenSeq) {
         this.name = name;
         this.transport = streams.transport;
         this.publisher = publisher;
         this.streams = streams;
+        this.isLinearizable = isLinearizable;
+        this.writtenSeq = writtenSeq;
+    }
+
+    /**
+     * Returns this table with gets and scans that need no leader. They include the acknowledged writes of this object
+     * and of the returned one, but may lack the latest other writes.
+     */
+    public Table causal() {
+        return new Table(name, publisher, streams, false, writtenSeq);
     }
 
     /** The row, or null if there is none. */
@@ -28,7 +49,7 @@ public final class Table {
         }
         return transport.async(deadlineMs -> {
             try {
-                return new Row(transport.get(pathOf(key) + "?format=json&linearizable=true", deadlineMs));
+                return new Row(transport.get(pathOf(key) + "?format=json&" + freshness(), deadlineMs));
             } catch (LanyingException error) {
                 if (error.code().equals("no_row")) {
                     return null;
@@ -40,12 +61,12 @@ public final class Table {
 
     /** Sets a row to a text, which must not be empty. It is ordered and retried like a publish. */
     public CompletableFuture<Ack> put(String key, String value) {
-        return new Batch(publisher).put(name, key, value).commit();
+        return commit(new Batch(publisher).put(name, key, value));
     }
 
     /** Sets a row to at least one byte. */
     public CompletableFuture<Ack> put(String key, byte[] value) {
-        return new Batch(publisher).put(name, key, value).commit();
+        return commit(new Batch(publisher).put(name, key, value));
     }
 
     /**
@@ -64,7 +85,7 @@ public final class Table {
     /** The path comes first, so that a key which no path can have fails the call before it adds. */
     private CompletableFuture<Long> withSum(String key, Batch increment) {
         return CompletableFuture.completedFuture(key).thenApply(this::pathOf)
-            .thenCompose(path -> increment.commit().thenCompose(ack -> readSum(path, ack)));
+            .thenCompose(path -> commit(increment).thenCompose(ack -> readSum(path, ack)));
     }
 
     /** The log has the increment as a put of its sum. After any other code of failure, a caller might add again. */
@@ -83,7 +104,21 @@ public final class Table {
 
     /** Deletes a row, if it exists. */
     public CompletableFuture<Ack> delete(String key) {
-        return new Batch(publisher).delete(name, key).commit();
+        return commit(new Batch(publisher).delete(name, key));
+    }
+
+    /** Stores a write, and records its seq before the caller learns of it. {@code thenApply} would wrap its errors. */
+    private CompletableFuture<Ack> commit(Batch write) {
+        CompletableFuture<Ack> recorded = new CompletableFuture<>();
+        write.commit().whenComplete((ack, error) -> {
+            if (error == null) {
+                writtenSeq.accumulateAndGet(ack.seq(), Math::max);
+                recorded.complete(ack);
+            } else {
+                recorded.completeExceptionally(error);
+            }
+        });
+        return recorded;
     }
 
     /** The rows whose keys begin with the prefix, sorted by key. Beyond 32 MiB it fails with {@code too_large}. */
@@ -95,7 +130,7 @@ public final class Table {
     public CompletableFuture<List<Row>> scan(String prefix, @Nullable String after, int limit) {
         return transport.async(deadlineMs -> {
             List<Row> rows = new ArrayList<>();
-            transport.rows("/v1/tables/" + selection(prefix) + "&", after, limit, deadlineMs)
+            transport.rows("/v1/tables/" + selection(freshness(), prefix) + "&", after, limit, deadlineMs)
                 .forEach(row -> rows.add(new Row(row)));
             return rows;
         });
@@ -108,7 +143,7 @@ public final class Table {
     public Subscription watch(String prefix, Runnable onReset, Consumer<Row> listener) {
         Client.checked(onReset);
         Client.checked(listener);
-        return streams.open("/v1/watch/" + selection(prefix), (event, json) -> {
+        return streams.open("/v1/watch/" + selection("linearizable=true", prefix), (event, json) -> {
             if (event.equals("reset")) {
                 onReset.run();
             } else if (event.isEmpty()) {
@@ -121,7 +156,15 @@ public final class Table {
         return "/v1/tables/" + Names.segment(name) + "/" + Names.segment(key);
     }
 
-    private String selection(String prefix) {
-        return Names.segment(name) + "?linearizable=true" + (prefix.isEmpty() ? "" : "&prefix=" + Names.inUrl(prefix));
+    /** The parameters that say which writes a get or a scan must include. */
+    private String freshness() {
+        if (isLinearizable) {
+            return "linearizable=true";
+        }
+        return "linearizable=false&min_seq=" + writtenSeq.get();
+    }
+
+    private String selection(String freshness, String prefix) {
+        return Names.segment(name) + "?" + freshness + (prefix.isEmpty() ? "" : "&prefix=" + Names.inUrl(prefix));
     }
 }

@@ -100,6 +100,7 @@ public class ClusterIT extends Fixture {
         for (String key : Arrays.asList("..", ".", "a/b/", "a b+%2E.?#")) {
             assertNull(table.get(key).get());
             table.put(key, key).get();
+            assertEquals(key, table.causal().get(key).get().text());
             assertEquals(key, table.get(key).get().text());
         }
         for (int i = 0; i < 1_100; i++) {
