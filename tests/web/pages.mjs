@@ -100,7 +100,8 @@ const features = {
   history: () => repeat(() => client.history("t")),
   count: () => repeat(() => client.count("t")),
   publish: () => repeat(() => client.publish("t", "x")),
-  publishOnce: () => repeat(() => client.publishOnce("line", [["t", "x"]])),
+  // Only a batch of over 1 KiB is hashed by `crypto.subtle`.
+  publishOnce: () => repeat(() => client.publishOnce("line", [["t", "x".repeat(1100)]])),
   notifications: () => repeat(() => client.push.notifications()),
   "unread subscription": async () => {
     await client.subscribe("t").ready()

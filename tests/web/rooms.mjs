@@ -107,6 +107,7 @@ const cases = {
 
     // A read that waits for a new token, or for another node, holds up no other read.
     const plain = client.table("plain")
+    await plain.get("b") // the connection of linearizable reads gets the newer token too
     let refused
     for (const [key, options, code] of [["c", {}, "forbidden"], ["a", { minSeq: 2 ** 50, timeout: 600 }]]) {
       let give

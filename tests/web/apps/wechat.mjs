@@ -184,7 +184,7 @@ const CASES = {
     const [client, app] = await open()
     await client.subscribe("shared").ready()
     const opened = app.urls.length
-    await Promise.all([client.table("t").get("a"), client.history("shared"), client.count("shared")])
+    await Promise.all([client.table("t").get("a", { linearizable: false }), client.history("shared"), client.count("shared")])
     assert.equal(app.urls.length, opened)
   },
 
