@@ -213,9 +213,10 @@ const cases = {
     assert.equal(await isDuplicate("a", { p: "1", q: "2" }), false)
     assert.equal(await isDuplicate("a", { q: "2", p: "1" }), true)
     assert.equal(await isDuplicate("b", { q: "2", p: "1" }), false)
+    await assert.rejects(send("a", { p: "other" }), { code: "key_reused" })
     const identifiedBy = [[name, "x"]]
-    assert.equal(await isDuplicate("a", { trace: "1" }, { identifiedBy }), false)
-    assert.equal(await isDuplicate("a", { trace: "2" }, { identifiedBy }), true)
+    assert.equal(await isDuplicate("c", { trace: "1" }, { identifiedBy }), false)
+    assert.equal(await isDuplicate("c", { trace: "2" }, { identifiedBy }), true)
   },
 
   async topics() {

@@ -233,7 +233,7 @@ const cases = {
       ["other", (own, topic) => own.publish(topic, "first")],
       ["saved", (own, topic) => own.publish(topic, "first"), { remember: "feed", storage }],
       ["once", async (own, topic) => {
-        await own.publishOnce("old", [[topic, "old"]])
+        await own.publishOnce(topic, [[topic, "old"]])
         await own.publishOnce("new", [[topic, "first"]])
       }],
       ["later", async (own, topic) => {
@@ -243,7 +243,7 @@ const cases = {
       ["result", (_, topic) => jobs.transaction(job, (result) => result.publish(topic, "first"))],
     ]) {
       const topic = `${name}.${end}`
-      await client.publishOnce("old", [[topic, "old"]])
+      await client.publishOnce(topic, [[topic, "old"]])
       const own = end === "result" ? client : await connect(server, { timeout: 60 })
       const held = holdNewest()
       const messages = own.subscribe(topic, { start: "new", ...options })

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources c72953ceab6479d7 */
+/* lanyinglog, Apache-2.0, sources 4e0d327d684882be */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources c72953ceab6479d7 */
+/* lanyinglog, Apache-2.0, sources 4e0d327d684882be */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
