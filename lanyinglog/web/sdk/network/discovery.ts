@@ -426,8 +426,8 @@ export class Servers {
   ): Promise<Fields & { body?: Uint8Array }> {
     const deadline = now() + timeout
     const waits = () => now() < deadline && wanted()
-    const slots = kind === Kind.publish ? PUBLISH_SLOTS : 1
-    const isLarge = !IS_MINI && body?.some((part) => part.length > SMALL_BYTES_MAX)
+    const isLarge = body?.some((part) => part.length > SMALL_BYTES_MAX)
+    const slots = kind === Kind.publish || (kind === Kind.delay && !isLarge) ? PUBLISH_SLOTS : 1
     const pool = isLarge ? this._largePool : this._leaderPool
     let outcome: Outcome = "definite"
     for (const backoff = this.backoff(true); ; await backoff.wait()) {
@@ -497,4 +497,4 @@ export async function awaitSeed(servers: Servers, timeout: number): Promise<void
 /** Whether a retry can't fix `error`, even on another node. */
 export const isPermanent = (error: unknown): error is LanyingError =>
   error instanceof LanyingError &&
-  /^(bad_|forbidden|unknown_|wrong_|too_many|trimmed|continuity|rewound|lost|unsupported)/.test(error.code)
+  /^(bad_|forbidden|unknown_|wrong_|too_many|trimmed|continuity|rewound|lost|unsupported|key_reused)/.test(error.code)
