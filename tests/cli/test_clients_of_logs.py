@@ -87,7 +87,7 @@ def test_each_kind_of_publish_finds_its_log_from_a_new_client(site, backend):
 
     async def main():
         ack = await fresh(lambda client: client.publish(topic, b"1"))
-        once = await fresh(lambda client: client.publish_once("a", [(topic, b"2")]))
+        once = await fresh(lambda client: client.publish_once(topic, [(topic, b"2")]))
         later = await fresh(lambda client: client.publish_later(topic, b"never", delay=3_600))
         assert (ack.log, once.log, later.log, len(ack)) == ("quotes", "quotes", "quotes", 3)
         assert [one.id for one in await fresh(lambda client: client.delayed())] == [later.text_id]
