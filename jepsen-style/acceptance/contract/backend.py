@@ -14,10 +14,11 @@ from acceptance.assertions import require
 from acceptance.cluster import START_S_MAX, run_cli, running
 from lanyinglog.access.tokens import new_key
 from lanyinglog.cli.local.pusher import LocalPusher
+from lanyinglog.format.rooms import ROOMS_TABLE
 from lanyinglog.net.address import WEB_PORT_OFFSET
 from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers
 
-KEY = "contract"
+KEY, ADMIN_KEY = "contract", "admin"
 RIGHTS = {right: ["cell.>"] for right in ("publish", "subscribe", "groups", "table_read", "table_write")}
 RIGHTS["presence"] = ["cell.>"]
 TIMEOUT_S = 120
@@ -57,11 +58,13 @@ class Backend:
         )
         key = await self.client.ask("key_set", key=KEY, public=self._public_key, push=True, **RIGHTS)
         self._audience = key["cluster"]
+        rooms = {"table_read": [ROOMS_TABLE], "table_write": [ROOMS_TABLE]}
+        await self.client.ask("key_set", key=ADMIN_KEY, public=self._public_key, admin=True, **rooms)
         await self.client.push.register("first", "console", "first", wait=TIMEOUT_S)
 
-    def token(self, user: str, life_s: int = 3_600, *, is_read_only: bool = False) -> str:
+    def token(self, user: str, life_s: int = 3_600, *, is_read_only: bool = False, key: str = KEY) -> str:
         now = int(time.time())  # the node has no leeway, so that tokens expire on time
-        claims = {"iss": KEY, "aud": self._audience, "sub": user, "iat": now - 60, "exp": now + life_s}
+        claims = {"iss": key, "aud": self._audience, "sub": user, "iat": now - 60, "exp": now + life_s}
         claims |= {"publish": [], "groups": [], "table_write": [], "push": False} if is_read_only else {}
         return jwt.encode(claims, self._private_key, algorithm="ES256")
 

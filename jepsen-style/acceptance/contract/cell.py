@@ -11,6 +11,7 @@ import itertools
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import Any
 
 from acceptance.assertions import Violated, require, require_time
 from acceptance.contract.backend import Backend
@@ -74,22 +75,34 @@ class Cell:
 
     def issue_token(self, life_s: int = 3_600, *, user: str | None = None) -> None:
         is_read_only = not self.has("publisher")  # the token may go into a URL
-        token = self.backend.token(user or self.user, life_s, is_read_only=is_read_only)
+        self.set_token(self.backend.token(user or self.user, life_s, is_read_only=is_read_only))
+
+    def set_token(self, token: str) -> None:
         (draft := self._token_file.with_suffix(".draft")).write_text(token)
         draft.replace(self._token_file)
 
     def send(self, op: str, **arguments: object) -> asyncio.Future[Line]:
         return self.driver.send(self.user, op, **arguments)
 
-    async def result(self, reply: Awaitable[Line]) -> None:
-        """Raises `Failed` if the call has."""
+    async def _answer(self, reply: Awaitable[Line]) -> Line:
         try:
-            _raise_error(await asyncio.wait_for(reply, self.wait_s_max))
+            return await asyncio.wait_for(reply, self.wait_s_max)
         except TimeoutError:
             raise Violated(f"a call has not ended in {self.wait_s_max} s") from None
 
-    async def do(self, op: str, **arguments: object) -> None:
-        await self.result(self.send(op, **arguments))
+    async def result(self, reply: Awaitable[Line]) -> Any:
+        """Returns the call's result, if it has one. Raises `Failed` if the call has failed."""
+        _raise_error(answer := await self._answer(reply))
+        return answer.get("result")
+
+    async def do(self, op: str, **arguments: object) -> Any:
+        return await self.result(self.send(op, **arguments))
+
+    async def error_of(self, op: str, **arguments: object) -> Line:
+        """Makes a call that must fail, and returns its error. That may have no code, like a `TypeError`."""
+        answer = await self._answer(self.send(op, **arguments))
+        require("error" in answer, f"{op} has succeeded with {arguments}")
+        return answer["error"]
 
     async def connect(self) -> None:
         scheme = "" if self.driver.uses_tcp else "http://"

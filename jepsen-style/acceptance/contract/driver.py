@@ -13,6 +13,10 @@ from typing import Any
 from acceptance.assertions import Violated
 
 START_S_MAX = 120
+SLOW = "slow"
+"""A driver takes a second for an item that begins with this, before it commits or confirms it."""
+HUNG, FAILING = "hung", "failing"
+"""A worker's handler never returns from the first, and fails the second after two seconds."""
 Line = dict[str, Any]
 
 

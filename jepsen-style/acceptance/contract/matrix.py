@@ -188,9 +188,9 @@ def render(entries: Sequence[Entry]) -> str:
     rows = {"": [column.client for column in columns], " ": [column.proxy or "" for column in columns]}
     for entry in entries:
         mark = f"({letters[entry.why]})" if entry.verdict == "exempt" else "ok" if entry.verdict == "ok" else "FAIL"
-        rows.setdefault(f"{entry.scenario.name:17}{entry.role}", []).append(mark)
+        rows.setdefault(f"{entry.scenario.name:19}{entry.role}", []).append(mark)
     widths = [max(map(len, marks)) for marks in zip(*rows.values(), strict=True)]
-    lines = [f"{title:28}{' '.join(map(str.ljust, marks, widths))}".rstrip() for title, marks in rows.items()]
+    lines = [f"{title:30}{' '.join(map(str.ljust, marks, widths))}".rstrip() for title, marks in rows.items()]
     lines += [f"({letter}) {why}" for why, letter in letters.items()]
     lines += [f"FAIL {entry}" for entry in entries if entry.verdict in ("slow", "failed")]
     return "\n".join(f"  {line}" for line in lines)

@@ -15,8 +15,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from acceptance.assertions import Violated, require, require_time
+from acceptance.contract import calls
 from acceptance.contract.cell import CALLERS, ROLES, STREAMS, Cell, Failed
-from acceptance.contract.driver import Driver
+from acceptance.contract.driver import FAILING, HUNG, SLOW, Driver
 from acceptance.contract.network import Connection
 from lanyinglog.groups.delivery.diagnosis import STUCK_TIMEOUTS
 
@@ -27,10 +28,6 @@ DELAY_S = 0.75
 QUIET_S = 2
 ACTIVE_S, IDLE_S, IDLE_WAKEUPS_MAX = 22, 20, 4
 """A presence list settles after 10 s, and is active for 10 s more. Then each of two connections may ping twice."""
-SLOW = "slow"
-"""A driver takes a second for an item that begins with this, before it commits or confirms it."""
-HUNG, FAILING = "hung", "failing"
-"""A worker's handler never returns from the first, and fails the second after two seconds."""
 
 
 @dataclass(frozen=True)
@@ -482,4 +479,15 @@ SCENARIOS = (
     Scenario(expired_token, why_not=_takes_no_token),
     Scenario(pause),
     Scenario(ordinary_use),
+    Scenario(calls.reused_key, ["publisher"], since=3),
+    Scenario(calls.kept_headers, ["table"], since=3),
+    Scenario(calls.kept_role, ["table"], since=3),
+    Scenario(calls.kept_rules, ["table"], since=3),
+    Scenario(calls.missing_result, ["table"], since=3),
+    Scenario(calls.missing_seq, ["table"], since=3),
+    Scenario(calls.unknown_option, ["publisher"], since=3),
+    Scenario(calls.exact_count, ["subscriber"], since=3),
+    Scenario(calls.failed_transaction, ["worker"], since=3),
+    Scenario(calls.failed_block, ["publisher"], since=3),
+    Scenario(calls.own_message, ["subscriber"], since=3),
 )

@@ -1,6 +1,8 @@
 import com.google.gson.Gson;
+import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
+import com.google.gson.JsonPrimitive;
 import java.io.BufferedReader;
 import java.io.File;
 import java.io.InputStreamReader;
@@ -18,6 +20,14 @@ import lanyinglog.*;
 /** The driver of the Java client. An object runs one client. */
 public class Driver {
     private static final CompletableFuture<?> DONE = CompletableFuture.completedFuture(null);
+    private static final Map<String, String> LACKS = Map.of(
+        "kept_headers", "Java has no update",
+        "missing_result", "Java has no update",
+        "kept_role", "Java has no call that changes rooms or categories",
+        "kept_rules", "Java has no call that changes rooms or categories",
+        "unknown_option", "Java's publish takes no options",
+        "failed_transaction", "a Java transaction commits after its handler has returned",
+        "failed_block", "only Python has a publisher's block");
     private final String user;
     private Client client;
     private Runnable stop;
@@ -27,8 +37,8 @@ public class Driver {
     }
 
     public static void main(String[] arguments) throws Exception {
-        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 2,"
-            + " \"affinity\": true, \"finishes_calls\": true}");
+        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 3,"
+            + " \"affinity\": true, \"finishes_calls\": true, \"lacks\": " + new Gson().toJson(LACKS) + "}");
         Map<String, Driver> instances = new HashMap<>();
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, "UTF-8"));
         for (String text; (text = input.readLine()) != null; ) {
@@ -54,7 +64,10 @@ public class Driver {
                 String code = cause instanceof LanyingException ? ((LanyingException) cause).code() : null;
                 error.addProperty("code", cause == null ? "left_over" : code);
                 error.addProperty("message", String.valueOf(cause));
+                error.addProperty("definite", code != null && ((LanyingException) cause).isDefinite());
                 line.add("error", error);
+            } else if (result instanceof JsonElement) {
+                line.add("result", (JsonElement) result);
             }
             System.out.println(line);
         });
@@ -103,6 +116,15 @@ public class Driver {
                     Batch batch = client.batch().put(table, "count", count);
                     return (row == null ? batch.requireAbsent(table, "count") : batch.requireRow(table, row)).commit();
                 });
+            case "publish_once":
+                return client.publishOnce(text(line, "key"), text(line, "topic"), text(line, "text"))
+                    .thenApply(ack -> new Gson().toJsonTree(Map.of("seq", ack.seq(), "duplicate", ack.isDuplicate())));
+            case "put_if_unchanged":
+                return putIfUnchanged(text(line, "table"), text(line, "text"));
+            case "count":
+                return count(text(line, "topic"), line.get("limit")).thenApply(JsonPrimitive::new);
+            case "subscribe_and_publish":
+                return subscribeAndPublish(text(line, "topic"), text(line, "text")).thenApply(JsonPrimitive::new);
             case "register":
                 return client.push().register("console", text(line, "token"));
             case "report":
@@ -123,6 +145,24 @@ public class Driver {
             default:
                 return close();
         }
+    }
+
+    private CompletableFuture<?> putIfUnchanged(String table, String text) {
+        return client.table(table).get("count")
+            .thenCompose(row -> client.batch().put(table, "count", text).requireRow(table, row).commit());
+    }
+
+    private CompletableFuture<Integer> count(String topic, JsonElement limit) {
+        if (limit == null) {
+            return client.count(topic, 0);
+        }
+        return client.count(topic, 0, limit.getAsInt());
+    }
+
+    private CompletableFuture<String> subscribeAndPublish(String topic, String text) {
+        CompletableFuture<String> first = new CompletableFuture<>();
+        Subscription messages = client.subscribe(topic, "new", message -> first.complete(message.text()));
+        return client.publish(topic, text).thenCompose(ack -> first).whenComplete((result, failure) -> messages.close());
     }
 
     private CompletableFuture<?> close() {

@@ -6,12 +6,13 @@ import { WeChat } from "../../phone.mjs"
 
 const kind = process.argv[2]
 const inCheckout = (path) => new URL(`../../../../${path}`, import.meta.url)
-const say = (line) => console.log(JSON.stringify(line))
+const withoutBigint = (key, value) => (typeof value === "bigint" ? `${value}` : value)
+const say = (line) => console.log(JSON.stringify(line, withoutBigint))
 const firstWord = (text) => text.split(" ")[0]
 const reporting = (line, work) =>
   work().then(
-    () => say(line),
-    (error) => say({ ...line, error: { code: error.code, message: `${error}` } }),
+    (result) => say({ ...line, result }),
+    (error) => say({ ...line, error: { code: error.code, message: `${error}`, definite: error.outcome === "definite" } }),
   )
 let copies = 0
 
@@ -38,20 +39,48 @@ class Instance {
     this.tokenFile = token_file
     this.client = await connect(servers, { token: this.token, timeout: timeout_s, platform: app.wx })
   }
-  publish = ({ topic, text }) => this.client.publish(topic, text)
+  publish = ({ topic, text, options }) => this.client.publish(topic, text, options)
   update = ({ table }) => this.client.table(table).update("count", (row) => `${Number(row?.text ?? 0) + 1}`)
   register = async ({ token }) => (this.phone = await this.client.push.register("console", token))
   report = ({ notification }) => this.client.push.report(notification, "delivered")
   prefer = ({ zone }) => this.client.push.prefer({ zone })
   sign_out = () => this.client.push.unregister(this.phone.device, this.phone).finally(this.close)
+  update_to = ({ table, text }) => this.client.table(table).update("count", () => text ?? undefined)
+  add_members = ({ room, users }) => this.client.rooms.add(room, users)
+  set_cap = ({ category, cap }) => this.client.categories.set(category, { cap })
+  count = ({ topic, limit }) => this.client.count(topic, { limit })
+
+  async publish_once({ key, topic, text }) {
+    const [{ seq, duplicate }] = await this.client.publishOnce(key, [[topic, text]])
+    return { seq, duplicate }
+  }
+  async put_if_unchanged({ table, text }) {
+    const row = await this.client.table(table).get("count", { linearizable: true })
+    await this.client.table(table).put("count", text, { ifSeq: row && row.seq })
+  }
+  async run_job({ name }) {
+    const jobs = this.client.work(name, name)
+    await jobs.run(async (job) => {
+      jobs.stop()
+      await this.transact(jobs, job, name)
+      await this.client.publish(`${name}.after`, firstWord(job.text))
+    })
+    await jobs.leave()
+  }
+  async subscribe_and_publish({ topic, text }) {
+    const messages = this.client.subscribe(topic, { start: "new" })
+    await this.client.publish(topic, text)
+    for await (const message of messages) return message.text
+  }
+  transact = (jobs, job, name) =>
+    jobs.transaction(job, async (result) => {
+      await this.show(firstWord(job.text))
+      result.publish(`${name}.done`, firstWord(job.text))
+    })
 
   follow({ role, name, ack_timeout_s }) {
     const { client } = this
-    const work = (job) =>
-      stream.transaction(job, async (result) => {
-        await this.show(firstWord(job.text))
-        result.publish(`${name}.done`, firstWord(job.text))
-      })
+    const work = (job) => this.transact(stream, job, name)
     const [open, take] = {
       subscriber: [() => client.subscribe(name), (message) => this.show(firstWord(message.text))],
       worker: [() => client.work(name, name, { ackTimeout: ack_timeout_s }), work],
@@ -97,14 +126,15 @@ const behindNginx = {
 const lacks = {
   ws: behindNginx,
   mini: behindNginx,
-  tcp: each("inbox device", "client.push uses HTTP, and so needs a ws:// address"),
+  tcp: each("inbox device kept_rules", "client.push and client.categories use HTTP, and so need a ws:// address"),
   sse: each(
-    "publisher table device worker watch presence inbox later_calls close stop restore",
+    "publisher table device worker watch presence inbox later_calls close stop restore exact_count own_message",
     "the manual's page with EventSource only subscribes, at one address, and leaves the rest to its reader",
   ),
 }
 const transport = kind === "tcp" ? "tcp" : "http"
-say({ version: 2, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
+lacks[kind].failed_block = "only Python has a publisher's block"
+say({ version: 3, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
 const instances = new Map()
 for await (const text of createInterface(process.stdin)) {
   const line = JSON.parse(text)

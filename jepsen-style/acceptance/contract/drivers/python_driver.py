@@ -13,8 +13,11 @@ from typing import Any
 
 import lanyinglog
 import lanyinglog.sync
+from lanyinglog.errors import Outcome
 
 NO_USER = "the Python client is for backends, and acts for no user"
+LINGER_S = 20
+"""So only a flush sends a publisher's message."""
 TEXT_OF = {
     "subscriber": lambda message: message.text.partition(" ")[0],
     "worker": lambda job: job.text.partition(" ")[0],
@@ -26,7 +29,7 @@ _printing = threading.Lock()
 
 def say(**line: object) -> None:
     with _printing:
-        print(json.dumps(line), flush=True)
+        print(json.dumps(line, default=repr), flush=True)
 
 
 def seconds_for(job: str) -> int:
@@ -40,12 +43,13 @@ def result_of(job: str) -> str:
 
 
 @contextmanager
-def reporting(**line: object) -> Iterator[None]:
+def reporting(**line: object) -> Iterator[dict[str, object]]:
     """Says ``line`` when the block ends, with its error."""
     try:
-        yield
+        yield line
     except Exception as error:
-        line["error"] = {"code": getattr(error, "code", None), "message": repr(error)}
+        is_definite = getattr(error, "outcome", None) is Outcome.DEFINITE
+        line["error"] = {"code": getattr(error, "code", None), "message": repr(error), "definite": is_definite}
     finally:
         say(**line)
 
@@ -58,11 +62,23 @@ class Instance:
     def __init__(self, user: str) -> None:
         self.user = user
 
-    def publish(self, topic: str, text: str) -> Any:
-        return self.client.publish(topic, text)
+    def publish(self, topic: str, text: str, options: dict[str, object] | None = None) -> Any:
+        return self.client.publish(topic, text, **(options or {}))
 
     def update(self, table: str) -> Any:
         return self.client.table(table).update("count", lambda row: str(int(row.text if row else 0) + 1))
+
+    def update_to(self, table: str, text: str | None) -> Any:
+        return self.client.table(table).update("count", lambda row: text)
+
+    def add_members(self, room: str, users: list[str]) -> Any:
+        return self.client.rooms.add(room, users)
+
+    def set_cap(self, category: str, cap: str) -> Any:
+        return self.client.push.set_category(category, cap=cap)
+
+    def count(self, topic: str, **limit: int) -> Any:
+        return self.client.count(topic, **limit)
 
     def open(self, role: str, name: str, ack_timeout_s: int) -> Any:
         if role == "worker":
@@ -103,6 +119,36 @@ class Async(Instance):
         self._reading = asyncio.create_task(read())
         self._stop = stream.stop if role == "worker" else self._reading.cancel
 
+    async def publish_once(self, key: str, topic: str, text: str) -> dict[str, object]:
+        stored = await self.client.publish_once(key, [(topic, text)])
+        return {"seq": stored.first_seq, "duplicate": stored.duplicate}
+
+    async def put_if_unchanged(self, table: str, text: str) -> None:
+        row = await self.client.table(table).get("count", linearizable=True)
+        await self.client.table(table).put("count", text, if_seq=row and row.seq)
+
+    async def run_job(self, name: str) -> None:
+        async def handle(job: Any) -> None:
+            jobs.stop()
+            text = self.show("worker", job)
+            async with jobs.transaction(job) as result:
+                result.publish(f"{name}.done", result_of(text))
+            await self.client.publish(f"{name}.after", text)
+
+        async with self.client.work(name, name) as jobs:
+            await jobs.run(handle)
+
+    async def fail_in_block(self, topic: str, text: str, message: str) -> None:
+        async with self.client.publisher(linger=LINGER_S) as publisher:
+            await publisher.send(topic, text)
+            raise RuntimeError(message)
+
+    async def subscribe_and_publish(self, topic: str, text: str) -> str:
+        messages = self.client.subscribe(topic, start="new")
+        await self.client.publish(topic, text)
+        async with messages:
+            return (await anext(messages)).text
+
     async def stop(self) -> None:
         self._stop()
 
@@ -135,6 +181,32 @@ class Blocking(Instance):
         self.stop = stream.stop if role == "worker" else stream.close if role == "subscriber" else stopped.set
         threading.Thread(target=read, daemon=True).start()
 
+    def publish_once(self, key: str, topic: str, text: str) -> dict[str, object]:
+        stored = self.client.publish_once(key, [(topic, text)])
+        return {"seq": stored.first_seq, "duplicate": stored.duplicate}
+
+    def put_if_unchanged(self, table: str, text: str) -> None:
+        row = self.client.table(table).get("count", linearizable=True)
+        self.client.table(table).put("count", text, if_seq=row and row.seq)
+
+    def run_job(self, name: str) -> None:
+        with self.client.work(name, name) as jobs, next(jobs) as job:
+            text = self.show("worker", job)
+            with jobs.transaction(job) as result:
+                result.publish(f"{name}.done", result_of(text))
+            self.client.publish(f"{name}.after", text)
+
+    def fail_in_block(self, topic: str, text: str, message: str) -> None:
+        with self.client.publisher(linger=LINGER_S) as publisher:
+            publisher.send(topic, text)
+            raise RuntimeError(message)
+
+    def subscribe_and_publish(self, topic: str, text: str) -> str:
+        messages = self.client.subscribe(topic, start="new")
+        self.client.publish(topic, text)
+        with messages:
+            return next(messages).text
+
     def close(self) -> None:
         self.client.close()
 
@@ -144,14 +216,14 @@ async def main(kind: type[Instance]) -> None:
     tasks: set[asyncio.Task[None]] = set()
 
     def call(number: int, instance: Instance, op: str, arguments: dict[str, object]) -> None:
-        with reporting(id=number):
-            getattr(instance, op)(**arguments)
+        with reporting(id=number) as answer:
+            answer["result"] = getattr(instance, op)(**arguments)
 
     async def call_async(number: int, instance: Instance, op: str, arguments: dict[str, object]) -> None:
-        with reporting(id=number):
-            await getattr(instance, op)(**arguments)
+        with reporting(id=number) as answer:
+            answer["result"] = await getattr(instance, op)(**arguments)
 
-    say(version=2, transport="tcp", tokens=False, lacks={"inbox": NO_USER, "device": NO_USER})
+    say(version=3, transport="tcp", tokens=False, lacks={"inbox": NO_USER, "device": NO_USER})
     while text := await asyncio.to_thread(sys.stdin.readline):
         line = json.loads(text)
         user = line.pop("client")
