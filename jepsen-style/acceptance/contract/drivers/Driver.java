@@ -162,7 +162,8 @@ public class Driver {
     private CompletableFuture<String> subscribeAndPublish(String topic, String text) {
         CompletableFuture<String> first = new CompletableFuture<>();
         Subscription messages = client.subscribe(topic, "new", message -> first.complete(message.text()));
-        return client.publish(topic, text).thenCompose(ack -> first).whenComplete((result, failure) -> messages.close());
+        return client.publish(topic, text).thenCompose(ack -> first)
+            .whenComplete((result, failure) -> messages.close());
     }
 
     private CompletableFuture<?> close() {

@@ -9,10 +9,11 @@ const inCheckout = (path) => new URL(`../../../../${path}`, import.meta.url)
 const withoutBigint = (key, value) => (typeof value === "bigint" ? `${value}` : value)
 const say = (line) => console.log(JSON.stringify(line, withoutBigint))
 const firstWord = (text) => text.split(" ")[0]
+const described = (error) => ({ code: error.code, message: `${error}`, definite: error.outcome === "definite" })
 const reporting = (line, work) =>
   work().then(
     (result) => say({ ...line, result }),
-    (error) => say({ ...line, error: { code: error.code, message: `${error}`, definite: error.outcome === "definite" } }),
+    (error) => say({ ...line, error: described(error) }),
   )
 let copies = 0
 
@@ -44,7 +45,7 @@ class Instance {
   register = async ({ token }) => (this.phone = await this.client.push.register("console", token))
   report = ({ notification }) => this.client.push.report(notification, "delivered")
   prefer = ({ zone }) => this.client.push.prefer({ zone })
-  sign_out = () => this.client.push.unregister(this.phone.device, this.phone).finally(this.close)
+  sign_out = () => this.client.push.unregister(this.phone.device, { secret: this.phone.secret }).finally(this.close)
   update_to = ({ table, text }) => this.client.table(table).update("count", () => text ?? undefined)
   add_members = ({ room, users }) => this.client.rooms.add(room, users)
   set_cap = ({ category, cap }) => this.client.categories.set(category, { cap })
