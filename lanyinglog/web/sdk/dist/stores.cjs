@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources de982f0c29997037 */
+/* lanyinglog, Apache-2.0, sources 497923951b1ee219 */
 
 "use strict";
 var __defProp = Object.defineProperty;

@@ -497,4 +497,4 @@ export async function awaitSeed(servers: Servers, timeout: number): Promise<void
 /** Whether a retry can't fix `error`, even on another node. */
 export const isPermanent = (error: unknown): error is LanyingError =>
   error instanceof LanyingError &&
-  /^(bad_|forbidden|unknown_|wrong_|too_many|trimmed|continuity|rewound|lost|unsupported)/.test(error.code)
+  /^(bad_|forbidden|unknown_|wrong_|too_many|trimmed|continuity|rewound|lost|unsupported|key_reused)/.test(error.code)
