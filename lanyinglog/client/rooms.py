@@ -20,7 +20,7 @@ from lanyinglog.format.tables import Change, Row
 from lanyinglog.text.values import Duration
 
 ADD_ATTEMPTS_MAX = 32
-"""An attempt fails only if another writer has added one of its users, whom the next one leaves out."""
+"""An attempt fails only if one of its users is a member. The next one leaves out all who are."""
 
 T = TypeVar("T")
 Membership = TypeVar("Membership", bound=tuple[Any, ...])
@@ -224,28 +224,31 @@ async def add_members(
 ) -> T:
     """Calls ``store`` with the batch that adds each ``(room, user, role)``, and again if that raises `Conflict`.
 
-    The batch leaves out members whose role is None, so it may be empty. It requires that the others without a role are
-    still no members, as far as a batch has room for conditions.
+    The batch leaves out known members whose role is None, so it may be empty. It requires that the others without a
+    role are no members, as far as a batch has room for conditions. If they all fit, it reads only after a conflict, so
+    that the first batch keeps its place in call order.
     """
     unnamed = {rooms.membership_keys(room, user)[1] for room, user, role in memberships if role is None}
     attempts = 0
     while True:
-        members: set[str] = set()
-        if unnamed:  # otherwise the batch keeps its place in call order
-            members.update(await table.get_many(unnamed, linearizable=True, timeout=timeout))
-        conditions = [Condition.row(ROOMS_TABLE, key, 0) for key in sorted(unnamed - members)[:CONDITIONS_MAX]]
+        if attempts or len(unnamed) > CONDITIONS_MAX:
+            unnamed -= (await table.get_many(unnamed, linearizable=True, timeout=timeout)).keys()
+        guarded = sorted(unnamed)[:CONDITIONS_MAX]
         changes: list[Change] = []
+        missing = set(unnamed)
         for room, user, role in memberships:
             key = rooms.membership_keys(room, user)[1]
-            if role is not None or key not in members:
+            if role is not None or key in missing:
                 changes += rooms.addition(room, user, role or "")
-                members.add(key)
+                missing.discard(key)
         try:
-            return await store(changes, conditions)
-        except Conflict:
+            return await store(changes, [Condition.row(ROOMS_TABLE, key, 0) for key in guarded])
+        except Conflict as conflict:
             attempts += 1
             if attempts == ADD_ATTEMPTS_MAX:
                 raise
+            if guarded:  # she was a member at this call's turn, so a removal that followed it must stay
+                unnamed.remove(guarded[conflict.position])
 
 
 async def _checked_parts(memberships: Iterable[Membership], fields: tuple[str, ...]) -> list[list[Membership]]:

@@ -109,7 +109,7 @@ class DelayedBatches:
         verdict = at.producers.verdict(producer, number)
         if verdict is None:
             # Without the id, another batch under the key is always an error. The reply could not name it.
-            verdict = at.producers.key_verdict(idempotency_key, b"", sender)
+            verdict = at.producers.key_verdict(idempotency_key, sender)
         if isinstance(verdict, LanyingError):
             raise verdict
         due = int(KEY.unpack(key)[0])

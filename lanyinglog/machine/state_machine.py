@@ -177,7 +177,7 @@ class StateMachine(StateParts):
         producer = self.producers.key_of(id, sender, is_first=number == 1)
         verdict = self.producers.verdict(producer, number)
         if verdict is None and idempotency_key is not None:
-            verdict = self.producers.key_verdict(idempotency_key, id, sender)
+            verdict = self.producers.key_verdict(idempotency_key, sender)
         if verdict is not None:
             return verdict
         if self.logs.is_active:
@@ -240,7 +240,7 @@ class StateMachine(StateParts):
             producer = self.producers.key_of(refused.producer, refused.sender, is_first=refused.number == 1)
             earlier = self.producers.verdict(producer, refused.number)
         if earlier is None:
-            earlier = self.producers.key_verdict(refused.idempotency_key, refused.producer, refused.sender)
+            earlier = self.producers.key_verdict(refused.idempotency_key, refused.sender)
         if earlier is None and refused.attempt is not None:
             earlier = self.producers.refusal_of(refused.attempt, refused.sender)
         if earlier is None and self.logs.is_active:

@@ -1,5 +1,6 @@
 """``client.rooms`` in the async and the blocking client, against real sessions over logs in memory."""
 
+import anyio
 import pytest
 from support.client.table_scenarios import go
 
@@ -44,7 +45,7 @@ def test_without_a_role_members_keep_theirs(client):
     assert client.rooms.members("7b") == {"anna": "teacher", "ben": "", "cem": "speaker"}
 
 
-def test_a_role_that_is_given_between_the_read_and_the_write_stays(cluster, backend):
+def test_a_role_that_is_given_just_before_the_write_stays(cluster, backend):
     async def main(client, _):
         async def store(changes, conditions):
             await client.rooms.add("7b", "anna", role="teacher")
@@ -74,6 +75,20 @@ def test_a_batch_changes_members_together_with_its_messages_or_not_at_all(client
             batch.remove_from_room("7b", "ben")
             batch.add("room.7b.chat", "hello")
         assert brief([next(members), next(members)]) == [("7b", "anna", "teacher", False), ("7b", "ben", "", True)]
+
+
+@pytest.mark.parametrize("is_member", [False, True])
+def test_a_removal_that_is_called_after_an_addition_stays(cluster, is_member):
+    async def main(client, _):
+        if is_member:
+            await client.rooms.add("7b", "anna", role="teacher")
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(client.rooms.add, "7b", "anna")
+            await anyio.lowlevel.checkpoint()
+            await client.rooms.remove("7b", "anna")
+        assert await client.rooms.members("7b") == {}
+
+    go("asyncio", cluster, main)
 
 
 def test_a_batch_without_a_role_adds_only_new_members(client):

@@ -51,10 +51,9 @@ def test_an_exact_retry_is_a_duplicate_with_or_without_its_key(log, keys):
     assert [send(log, 1, key).duplicate for key in keys] == [False, True]
 
 
-def test_a_batch_whose_key_alone_counts_repeats_any_content(log):
+def test_a_batch_whose_key_alone_counts_is_no_duplicate_of_one_whose_content_counts(log):
     send(log, 1)
-    again = send(log, int.from_bytes(KEY))
-    assert (again.first_seq, again.duplicate) == (1, True)
+    assert isinstance(send(log, int.from_bytes(KEY)), KeyReused)
 
 
 def test_each_end_user_has_keys_of_their_own_and_backends_share_theirs(log):

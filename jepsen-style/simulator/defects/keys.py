@@ -14,7 +14,7 @@ from simulator.defects import Change, defect
 
 @defect("a key takes a second batch", caught_by=["a key is stored once"])
 def keys_take_other_content() -> Sequence[Change]:
-    return [(producers.Producers, "key_verdict", lambda self, key, id, sender: None)]
+    return [(producers.Producers, "key_verdict", lambda self, key, sender: None)]
 
 
 @defect("a restart forgets which batch a key has", caught_by=["a key is stored once", "state-machine safety"])

@@ -78,7 +78,7 @@ async def _add_keeping_roles(request: Request, room: str, users: list[str], bega
     async def store(changes: Sequence[Change], conditions: Sequence[Condition]) -> Stored:
         if not changes:  # the response has a seq, and the log must learn the idempotency key
             key = rooms.membership_keys(room, users[0])[1]
-            row = await table.get(key, timeout=timeout)
+            row = await table.get(key, linearizable=True, timeout=timeout)
             changes = rooms.addition(room, users[0], rooms.role_in(row.value) if row else "")
             conditions = [Condition.row(ROOMS_TABLE, key, row.seq if row else 0)]
         items = traced(changes, context_of(request.headers))

@@ -10,7 +10,7 @@ import type { Watch, WatchOptions } from "./tables/watch.js"
 export const ROOMS_TABLE = "push.rooms"
 /** How many memberships fit into a batch. */
 const AT_ONCE_MAX = 1_000
-/** An attempt to add fails only if another writer has added one of its users, whom the next one leaves out. */
+/** An attempt to add fails only if one of its users is a member. The next one leaves out all who are. */
 const ADD_ATTEMPTS_MAX = 32
 
 /** An event of a watch: since message `seq`, `user` has `role` in `room`, or is `removed` from it. */
@@ -120,10 +120,7 @@ export class Rooms {
     private readonly _ownUser: () => Promise<string | null>,
   ) {}
 
-  /**
-   * Makes one user or several members of `room`, or sets their role. Without a role it first reads who is a member, and
-   * adds only the others.
-   */
+  /** Makes one user or several members of `room`, or sets their role. Without a role, members keep theirs. */
   async add(room: string, users: Users, options: RoleOptions & { timeout?: number } = {}): Promise<void> {
     const { role, timeout } = checkOptions(options, "role timeout")
     const names = listOf(users)
@@ -133,18 +130,26 @@ export class Rooms {
       await this._addMissing(room, names.slice(at, at + AT_ONCE_MAX), timeout)
   }
 
-  /** Adds those who are no members, and requires that they still are none, as far as a batch has room for conditions. */
+  /**
+   * Adds those who are no members, and requires that they are none, as far as a batch has room for conditions. If they
+   * all fit, it reads only after a conflict, so that the first batch keeps its place in call order.
+   */
   private async _addMissing(room: string, users: string[], timeout?: number): Promise<void> {
     const keyOf = (user: string) => isNoMember(room, user).key
+    let missing = [...new Set(users)]
     for (let attempt = 1; ; attempt++) {
-      const held = await this._table.getMany(users.map(keyOf), { linearizable: true, timeout })
-      const missing = users.filter((user) => !held.has(keyOf(user)))
+      if (attempt > 1 || missing.length > CONDITIONS_MAX) {
+        const held = await this._table.getMany(missing.map(keyOf), { linearizable: true, timeout })
+        missing = missing.filter((user) => !held.has(keyOf(user)))
+      }
       const conditions = missing.slice(0, CONDITIONS_MAX).map((user) => isNoMember(room, user))
       try {
         if (missing.length) await this._publish(membershipDrafts(room, missing, {}), { timeout }, conditions)
         return
       } catch (error) {
         if (!(error instanceof Conflict) || attempt === ADD_ATTEMPTS_MAX) throw error
+        missing.splice(error.position, 1) // she was a member at this call's turn, so a later removal must stay
+        if (!missing.length) return
       }
     }
   }

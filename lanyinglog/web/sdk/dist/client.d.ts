@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 497923951b1ee219 */
+/* lanyinglog, Apache-2.0, sources 1e0b9faeafa7427b */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 497923951b1ee219 */
+/* lanyinglog, Apache-2.0, sources 1e0b9faeafa7427b */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

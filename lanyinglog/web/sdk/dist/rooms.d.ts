@@ -41,14 +41,14 @@ export declare class Rooms {
     private readonly _table;
     private readonly _publish;
     private readonly _ownUser;
-    /**
-     * Makes one user or several members of `room`, or sets their role. Without a role it first reads who is a member, and
-     * adds only the others.
-     */
+    /** Makes one user or several members of `room`, or sets their role. Without a role, members keep theirs. */
     add(room: string, users: Users, options?: RoleOptions & {
         timeout?: number;
     }): Promise<void>;
-    /** Adds those who are no members, and requires that they still are none, as far as a batch has room for conditions. */
+    /**
+     * Adds those who are no members, and requires that they are none, as far as a batch has room for conditions. If they
+     * all fit, it reads only after a conflict, so that the first batch keeps its place in call order.
+     */
     private _addMissing;
     /** Removes one user or several from `room`, if they are members. */
     remove(room: string, users: Users, options?: {
