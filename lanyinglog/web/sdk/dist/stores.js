@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 4e0d327d684882be */
+/* lanyinglog, Apache-2.0, sources 932d16c1fd57efb2 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
