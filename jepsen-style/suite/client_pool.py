@@ -46,10 +46,14 @@ class ClientPool:
         servers = {name: all_nodes[name] for name in cluster.names}
         mqtt_servers = {name: node.addresses.mqtt_proxy for name, node in cluster.all_nodes.items()}
         ports = {
-            name: {"tcp": node.addresses.client_proxy, "mqtt": node.addresses.mqtt_proxy}
+            name: {
+                "tcp": node.addresses.client_proxy,
+                "mqtt": node.addresses.mqtt_proxy,
+                "http": node.addresses.http_proxy,
+            }
             for name, node in cluster.all_nodes.items()
         }
-        ports |= {name: {"tcp": edge.client, "mqtt": edge.mqtt} for name, edge in edges.all.items()}
+        ports |= {name: {"tcp": edge.client, "mqtt": edge.mqtt, "http": edge.http} for name, edge in edges.all.items()}
         if edges.all:
             servers = all_nodes = {name: _text(edge.client) for name, edge in edges.all.items()}
             mqtt_servers = {name: edge.mqtt for name, edge in edges.all.items()}

@@ -92,6 +92,7 @@ class Cluster:
         *,
         spares: int = 0,
         mqtt: bool = False,
+        http: bool = False,
     ) -> None:
         all_nodes = {
             addresses.node: Node(addresses, directory / addresses.node, disks[addresses.node]) for addresses in topology
@@ -109,7 +110,7 @@ class Cluster:
         self.log_offsets = topology[0].log_offsets
         self.logs: dict[str, int] = {}
         """The port offset of each log besides ``main`` that has been created."""
-        self._has_mqtt = mqtt
+        self._has_mqtt, self._has_http = mqtt, http
         self._defect = defect or "-"
         self._tie, self._tie_held = os.pipe()
         # A node ends with the thread that started it, and the threads of faults end soon.
@@ -161,6 +162,8 @@ class Cluster:
             f'client_listen = "{_text(addresses.client)}"',
             f'peer_listen = "{_text(addresses.peer)}"',
             f'mqtt_listen = "{_text(addresses.mqtt) if self._has_mqtt else "off"}"',
+            f'web_listen = "{_text(addresses.http) if self._has_http else "off"}"',
+            f"web_behind_proxy = {'true' if self.namespaces else 'false'}",
             'cluster = "suite"',
             'secret_file = "../cluster.secret"',
             f"i_accept_an_open_unencrypted_port = {'true' if self.namespaces else 'false'}",

@@ -245,6 +245,39 @@ def _resumes_one_late() -> Sequence[Change]:
     return [(Cursor, "__init__", skip)]
 
 
+def _reads_join_a_question() -> Sequence[Change]:
+    """Only `LeaderSeq` gets the defect, although others use a `SharedCall` too."""
+    from lanyinglog.session import leader_seq
+    from lanyinglog.tasks.shared_call import SharedCall
+
+    class JoinedCall(SharedCall[Any]):
+        async def call(self) -> Any:
+            finished = self._newest_finished
+            if self._run_ended is not None:
+                await self._run_ended.wait()
+            if self._newest_finished > finished:
+                return self._result
+            return await super().call()
+
+    return [(leader_seq, "SharedCall", JoinedCall)]
+
+
+def _edge_reads_join_a_question() -> Sequence[Change]:
+    from lanyinglog.log.remote.proposer import RemoteProposer
+
+    ask = RemoteProposer._ask_newest
+
+    def leaving_it_open(self: RemoteProposer) -> None:
+        outcome = self._next_newest
+        if outcome is not None and outcome._is_known.is_set():
+            outcome = self._next_newest = None
+        ask(self)
+        if self._is_asking_newest:
+            self._next_newest = outcome
+
+    return [(RemoteProposer, "_ask_newest", leaving_it_open)]
+
+
 # ------------------------------------------------------------------------------------------------------------- writers
 def _publishes_late() -> Sequence[Change]:
     from lanyinglog.client.client import Client
@@ -546,6 +579,21 @@ DEFECTS: dict[str, Defect] = {
         _simulated("stock_read_misses_job"),
         workloads=("queue",),
         caught_by=["job-unread"],
+    ),
+    "read-reuses-answer": Defect(
+        "a node's read uses the leader's answer to a question that was sent before it arrived",
+        ("slow", "pause"),
+        _reads_join_a_question,
+        workloads=("register",),
+        caught_by=["not-linearizable"],
+    ),
+    "edge-reuses-answer": Defect(
+        "an edge's read uses the leader's answer to a question that was sent before it arrived",
+        ("slow", "pause-edge"),
+        _edge_reads_join_a_question,
+        workloads=("register",),
+        edges=2,
+        caught_by=["not-linearizable"],
     ),
     "edge-denies-forwarded": Defect(
         "an edge says that a batch is not stored, although it has forwarded it",

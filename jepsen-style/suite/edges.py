@@ -34,6 +34,7 @@ class Edge:
     directory: Path
     client: tuple[str, int]
     mqtt: tuple[str, int]
+    http: tuple[str, int]
     processes: int
     process: subprocess.Popen[bytes] | None = None
 
@@ -52,16 +53,17 @@ class Edge:
 class Edges:
     """``count`` edges of ``cluster``, possibly none. ``exits`` has those that ended by themselves."""
 
-    def __init__(self, cluster: Cluster, directory: Path, count: int, *, mqtt: bool) -> None:
-        self._cluster, self._has_mqtt = cluster, mqtt
+    def __init__(self, cluster: Cluster, directory: Path, count: int, *, mqtt: bool, http: bool) -> None:
+        self._cluster, self._has_mqtt, self._has_http = cluster, mqtt, http
         self._ports = ExitStack()
         self._lock = threading.RLock()
         self.all: dict[str, Edge] = {}
         self.exits: list[UnexpectedExit] = []
         for number in range(1, count + 1):
-            name, port = f"e{number}", reserve_ports(self._ports, (0, 1))
+            name, port = f"e{number}", reserve_ports(self._ports, (0, 1, 2))
             processes = 2 if number % 2 == 0 and balances_ports() else 1
-            edge = self.all[name] = Edge(name, directory / name, (HOST, port), (HOST, port + 1), processes)
+            addresses = (HOST, port), (HOST, port + 1), (HOST, port + 2)
+            edge = self.all[name] = Edge(name, directory / name, *addresses, processes)
             edge.directory.mkdir()
             (edge.directory / "clock").write_bytes(bytes(8))
             (edge.directory / "routes.json").write_text(json.dumps(cluster.client_routes()))
@@ -72,6 +74,7 @@ class Edges:
             "servers": ["{}:{}".format(*node.addresses.client) for node in self._cluster.nodes.values()],
             "client_listen": "{}:{}".format(*edge.client),
             "mqtt_listen": "{}:{}".format(*edge.mqtt) if self._has_mqtt else "off",
+            "web_listen": "{}:{}".format(*edge.http) if self._has_http else "off",
             "processes": edge.processes,
             "secret_file": "../cluster.secret",
             "i_accept_an_open_unencrypted_port": self._cluster.namespaces is not None,

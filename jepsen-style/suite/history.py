@@ -28,6 +28,7 @@ knows).
   has the first ``seq``. ``conflict`` has the key and the seq that a `Conflict` named. A ``transfer`` is the payer, the
   payee and the amount, and a worker's has the seq of its ``order``.
 - ``rows``: a read of ``table``, perhaps ``linearizable``. ``rows`` has the seq and value of each key, or 0 and no text.
+  ``http`` is the server of a read over HTTP.
 - ``room-push``, ``room-receive``: ``user`` got the messages ``ids``, on TCP as all of ``room`` in ``after+1 ..
   through``, or on MQTT. ``room-subscribed`` is a SUBACK.
 - ``room-refused``: ``user`` was forbidden the ``right`` in ``room``. It had asked after seq ``acked`` was acknowledged.

@@ -7,14 +7,12 @@ without DISCONNECT, and resumes at any node. Nobody publishes before all have su
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-import jwt
 import trio
 from paho.mqtt import client as paho
 from paho.mqtt.enums import CallbackAPIVersion
@@ -26,6 +24,7 @@ from lanyinglog.access.tokens import new_key
 from lanyinglog.errors import LanyingError
 from suite.client_session import OPERATION_S_MAX, Session
 from suite.history import FOREIGN
+from suite.lasting_tokens import TOKEN_LIFE_S, lasting_token
 from suite.message_ids import identify, log_name, log_of, mqtt_prefix, topic_prefix
 
 WINDOW = 8
@@ -35,8 +34,6 @@ PAUSE_S = (0.05, 0.3)
 STAY_S = (1.0, 12.0)
 CONNACK_S_MAX, KEEP_ALIVE_S, RETRY_S, POLL_S = 3.0, 2, 0.1, 0.2
 SESSION_EXPIRY_S = 86_400
-CLOCK_STEP_S_MAX = 100 * 86_400
-"""The tokens are valid for this long in both directions, because faults move the nodes' clocks by weeks."""
 
 
 @dataclass(slots=True)
@@ -163,11 +160,9 @@ async def _new_token(session: Session, key: str) -> str | None:
         with suppress(LanyingError):
             async with lanyinglog.connect(session.server_list(), timeout=OPERATION_S_MAX) as client:
                 topics = [f"{topic_prefix(session.lane)}suite.>"]
-                rights = {"publish": topics, "subscribe": topics, "life_s": 2 * CLOCK_STEP_S_MAX}
+                rights = {"publish": topics, "subscribe": topics, "life_s": TOKEN_LIFE_S}
                 await client.ask("key_set", key=key, public=public, **rights)
-            now = int(time.time())
-            times = {"iat": now - CLOCK_STEP_S_MAX, "exp": now + CLOCK_STEP_S_MAX}
-            return jwt.encode({"iss": key, "aud": "suite", "sub": "devices", **times}, private, "ES256")
+            return lasting_token(private, key=key, user="devices")
         await session.sleep(RETRY_S)
     return None
 

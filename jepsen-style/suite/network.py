@@ -79,6 +79,11 @@ def mqtt_link(node: str) -> str:
     return f"mqtt>{node}"
 
 
+def http_link(node: str) -> str:
+    """The name of the link from HTTP clients to ``node``. It shares the faults of `client_link`."""
+    return f"http>{node}"
+
+
 def log_link(link: str, offset: int) -> str:
     """The name of the link of another log, at the ports of ``link`` plus ``offset``. It shares its faults."""
     return f"{link}+{offset}"
@@ -106,20 +111,21 @@ class Proxy:
         """Sets the condition of the links ``names``."""
         names = list(names)
         self._command({"set": names + self._sharing_links(names), "condition": asdict(condition)})
-        if mqtt := self._mqtt_links(names):  # MQTT has no checksums, so no broker could notice a flipped bit
-            self._command({"set": mqtt, "condition": asdict(replace(condition, flip=0.0))})
+        if unchecked := self._links_without_checksums(names):  # nobody could notice a flipped bit
+            self._command({"set": unchecked, "condition": asdict(replace(condition, flip=0.0))})
 
     def reset(self, names: Iterable[str]) -> None:
         """Ends every connection on the links ``names`` with a reset (RST)."""
         names = list(names)
-        self._command({"reset": names + self._mqtt_links(names) + self._sharing_links(names)})
+        self._command({"reset": names + self._links_without_checksums(names) + self._sharing_links(names)})
 
     def _sharing_links(self, names: list[str]) -> list[str]:
         return [name for name in self.links if "+" in name and name.partition("+")[0] in names]
 
-    def _mqtt_links(self, names: list[str]) -> list[str]:
+    def _links_without_checksums(self, names: list[str]) -> list[str]:
+        """The links for MQTT and HTTP beside the clients' links among ``names``."""
         nodes = (name.partition(">")[2] for name in names if name.startswith(client_link("")))
-        return [mqtt_link(node) for node in nodes if mqtt_link(node) in self.links]
+        return [link for node in nodes for link in (mqtt_link(node), http_link(node)) if link in self.links]
 
     def _command(self, command: dict[str, object]) -> None:
         """Sends a command to the proxy, and returns when it is done."""

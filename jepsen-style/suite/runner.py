@@ -188,9 +188,10 @@ class Run:
             (work / name).mkdir()
             disks[name] = Disk(work / name, size_bytes=min(DISK_BYTES, size_bytes) if isolated else None, shim=shim)
         mqtt = any(name in (*workloads.MQTT, workloads.ROOMS) for name in self._settings.workloads)
-        cluster = Cluster(topology, work, disks, namespaces, self._settings.defect, spares=spares, mqtt=mqtt)
+        http = workloads.HTTP in self._settings.workloads
+        cluster = Cluster(topology, work, disks, namespaces, self._settings.defect, spares=spares, mqtt=mqtt, http=http)
         undo.callback(cluster.close)
-        self._edges = Edges(cluster, work, self._settings.edges, mqtt=mqtt)
+        self._edges = Edges(cluster, work, self._settings.edges, mqtt=mqtt, http=http)
         undo.callback(self._edges.close)
         proxy = Proxy(links, seed=self._settings.seed, log=self._settings.report / "proxy.log")
         undo.callback(proxy.close)

@@ -40,17 +40,40 @@ async def _repeat_until(session: Session, client: lanyinglog.Client, step: Step,
 async def read(
     session: Session, client: lanyinglog.Client, table: str, keys: Sequence[str], *, linearizable: bool
 ) -> dict[str, Row] | None:
-    """Reads rows at one seq, and records them. None if that fails, which proves nothing."""
+    """Reads rows at one seq, and records them. None if that fails, which proves nothing.
+
+    A linearizable read names no option, so that the client's defaults are what is checked.
+    """
+    options = {} if linearizable else {"linearizable": False}
     began = session.now()
     try:
-        rows = await client.table(table).get_many(keys, linearizable=linearizable)
+        rows = await _by_any_call(session, client.table(table), keys, options)
     except LanyingError:
         return None
     seen = {key: [rows[key].seq, rows[key].text] if key in rows else [0, ""] for key in keys}
-    line = {"f": "rows", "w": session.lane, "t0": began, "t1": session.now(), "table": table}
-    session.record(line | {"linearizable": linearizable, "rows": seen})
-    session.counters.read += len(rows)
+    record_read(session, began, table, seen, linearizable=linearizable)
     return rows
+
+
+async def _by_any_call(
+    session: Session, table: lanyinglog.Table, keys: Sequence[str], options: Mapping[str, bool]
+) -> dict[str, Row]:
+    """Reads several rows with ``get_many``, and a single one also with ``get`` or ``scan``."""
+    call = session.rng.choice(("get", "get_many", "scan"))
+    if call == "get_many" or len(keys) > 1:
+        return await table.get_many(keys, **options)
+    (key,) = keys
+    if call == "scan":
+        return {row.key: row async for row in table.scan(key, **options)}
+    row = await table.get(key, **options)
+    return {} if row is None else {key: row}
+
+
+def record_read(session: Session, began: int, table: str, seen: Mapping[str, list[Any]], **more: Any) -> None:
+    """Records a read that has just ended. ``seen`` has the seq and the text of each key, and seq 0 for no row."""
+    line = {"f": "rows", "w": session.lane, "t0": began, "t1": session.now(), "table": table, "rows": seen}
+    session.record(line | more)
+    session.counters.read += sum(seq > 0 for seq, _ in seen.values())
 
 
 def seq_of(rows: Mapping[str, Row], key: str) -> int:

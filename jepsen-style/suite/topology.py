@@ -14,17 +14,18 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 
 from lanyinglog.cli.local.ports import reserve_ports
-from suite.network import Link, client_link, log_link, mqtt_link, peer_link, request_link
+from suite.network import Link, client_link, http_link, log_link, mqtt_link, peer_link, request_link
 
 CLIENT_PORT, PEER_PORT, PROXY_PORT, CLIENT_PROXY_PORT = 7420, 7520, 7600, 7700
 MQTT_PORT, MQTT_PROXY_PORT = 7820, 7900
+HTTP_PORT, HTTP_PROXY_PORT = 8120, 8200
 REQUEST_PROXY_PORT, LOG_OFFSET = 8000, 1000
 
 
 @dataclass(frozen=True, slots=True)
 class NodeAddresses:
-    """One node's addresses. It listens on ``client``, ``peer`` and perhaps ``mqtt``. ``proxies`` maps the name of each
-    other node to the proxy address through which this node reaches it."""
+    """One node's addresses. It listens on ``client``, ``peer`` and perhaps ``mqtt`` and ``http``. ``proxies`` maps the
+    name of each other node to the proxy address through which this node reaches it."""
 
     node: str
     client: tuple[str, int]
@@ -33,6 +34,8 @@ class NodeAddresses:
     client_proxy: tuple[str, int]
     mqtt: tuple[str, int]
     mqtt_proxy: tuple[str, int]
+    http: tuple[str, int]
+    http_proxy: tuple[str, int]
     log_offsets: tuple[int, ...] = ()
     """For each log besides ``main``, what it adds to the client and peer ports, and to those of their proxies."""
     request_proxies: dict[str, tuple[str, int]] = field(default_factory=dict)
@@ -62,6 +65,7 @@ def plan(nodes: Sequence[str], *, isolated: bool, logs: int = 0) -> tuple[list[N
         for offset in topology[0].log_offsets
     ]
     links += [Link(mqtt_link(one.node), one.mqtt_proxy, one.mqtt, False) for one in topology]
+    links += [Link(http_link(one.node), one.http_proxy, one.http, False) for one in topology]
     links += [
         Link(request_link(one.node, other), proxy, by_name[other].client, False)
         for one in topology
@@ -77,12 +81,11 @@ def _isolated(nodes: Sequence[str], logs: int) -> list[NodeAddresses]:
         own, hub = f"10.99.{i}.2", f"10.99.{i}.1"
         proxies = {other: (hub, PROXY_PORT + j) for j, other in enumerate(nodes, 1) if other != node}
         requests = {other: (hub, REQUEST_PROXY_PORT + j) for j, other in enumerate(nodes, 1) if other != node}
-        client_proxy, mqtt = (
-            ("127.0.0.1", CLIENT_PROXY_PORT + i),
-            ((own, MQTT_PORT), ("127.0.0.1", MQTT_PROXY_PORT + i)),
-        )
+        client, client_proxy = (own, CLIENT_PORT), ("127.0.0.1", CLIENT_PROXY_PORT + i)
+        mqtt = (own, MQTT_PORT), ("127.0.0.1", MQTT_PROXY_PORT + i)
+        http = (own, HTTP_PORT), ("127.0.0.1", HTTP_PROXY_PORT + i)
         topology.append(
-            NodeAddresses(node, (own, CLIENT_PORT), (own, PEER_PORT), proxies, client_proxy, *mqtt, offsets, requests)
+            NodeAddresses(node, client, (own, PEER_PORT), proxies, client_proxy, *mqtt, *http, offsets, requests)
         )
     return topology
 
@@ -92,21 +95,24 @@ _RESERVED = ExitStack()
 
 
 def _on_loopback(nodes: Sequence[str], logs: int) -> list[NodeAddresses]:
-    """A row of ports for each node: its client and MQTT ports with their proxies, its peer port, and two proxies
-    to each other node. Each further log has as many rows again."""
+    """A row of ports for each node: its client, MQTT and HTTP ports with their proxies, its peer port, and two
+    proxies to each other node. Each further log has as many rows again."""
     count = len(nodes)
-    row = 2 * count + 4
+    row = 2 * count + 6
     offsets = tuple(count * row * number for number in range(1, logs + 1))
     first = reserve_ports(_RESERVED, range(count * row * (logs + 1)))
     host = "127.0.0.1"
     topology = []
     for i, node in enumerate(nodes):
         base = first + i * row
-        ports = {other: (host, base + 4 + j) for j, other in enumerate(nodes)}
+        ports = {other: (host, base + 6 + j) for j, other in enumerate(nodes)}
         own = ports.pop(node)
         requests = {other: (host, port + count) for other, (_, port) in ports.items()}
         mqtt = (host, base + 2), (host, base + 3)
-        topology.append(NodeAddresses(node, (host, base), own, ports, (host, base + 1), *mqtt, offsets, requests))
+        http = (host, base + 4), (host, base + 5)
+        topology.append(
+            NodeAddresses(node, (host, base), own, ports, (host, base + 1), *mqtt, *http, offsets, requests)
+        )
     return topology
 
 

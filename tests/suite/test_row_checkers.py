@@ -43,7 +43,7 @@ UNKNOWN_B = B | {"r": "info"}
 RIGHT = {
     "a read during a write sees the old row": ("ab", [A, B, read("a", 1, (8, 9))]),
     "or the new one": ("ab", [A, B, read("b", 2, (4, 5))]),
-    "a plain read is stale": ("ab", [A, B, read("", 0, (11, 12), linearizable=False)]),
+    "a causal read is stale": ("ab", [A, B, read("", 0, (11, 12), linearizable=False)]),
     "an unknown write is not stored": ("a", [A, UNKNOWN_B, read("a", 1, (11, 12))]),
     "or long after its timeout": ("ab", [A, UNKNOWN_B, read("a", 1, (11, 12)), read("b", 2, (13, 14))]),
     "the loser of a race has a conflict": ("ab", [A, B, write("c", (3, 4), if_seq=1, lost_to=2)]),
@@ -184,4 +184,17 @@ def test_an_order_has_one_transfer_or_is_a_dead_letter(bank):
     ],
 )
 def test_a_run_without_a_conflict_or_without_a_success_is_inconclusive(lines, missing):
-    assert rows.untested(history_of(lines), ["append", REGISTER]) == [f"register is inconclusive: {x}" for x in missing]
+    history = history_of([*lines, read("a", 1, (3, 4)) | {"http": "n1"}])
+    assert rows.untested(history, ["append", REGISTER]) == [f"register is inconclusive: {x}" for x in missing]
+
+
+def test_a_run_without_a_read_over_http_is_inconclusive():
+    history = history_of([A, write("c", (3, 4), if_seq=0, lost_to=1), read("a", 1, (3, 4))])
+    assert rows.untested(history, [REGISTER]) == ["register is inconclusive: no read over HTTP succeeded"]
+
+
+def test_a_stale_read_over_http_names_its_server():
+    log = FinalLog(rows={REGISTER: [Row("x", b"a", 1, 1, {})]})
+    (finding,) = check(history_of([A, read("", 0, (3, 4)) | {"http": "e2"}]), log).described
+    assert finding.anomaly == "not-linearizable"
+    assert "over HTTP at e2" in finding.description

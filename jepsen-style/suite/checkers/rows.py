@@ -18,7 +18,7 @@ from typing import NamedTuple
 from lanyinglog.format.tables import Row
 from suite.checkers.findings import Checker, Findings
 from suite.final_log import FinalLog
-from suite.history import TABLES, WHOLE_TABLE, History, Line
+from suite.history import REGISTER, TABLES, WHOLE_TABLE, History, Line
 
 
 class Changes:
@@ -76,7 +76,8 @@ def check_tables(history: History, log: FinalLog, findings: Findings) -> None:
 
 def _add(findings: Findings, anomaly: str, line: Line, what: str, *more: Line) -> None:
     name = f"write {line['id']}" if line["f"] == "write" else "a read"
-    findings.add(anomaly, f"{name} of {line['table']} {what}", line, *more, t_ns=line["t1"])
+    where = f" over HTTP at {line['http']}" if "http" in line else ""
+    findings.add(anomaly, f"{name} of {line['table']}{where} {what}", line, *more, t_ns=line["t1"])
 
 
 def _check_write(line: Line, changes: Changes, findings: Findings) -> _Placed | None:
@@ -130,7 +131,7 @@ def _check_read(line: Line, changes: Changes, findings: Findings) -> _Placed | N
 
 
 def _check_real_time(operations: Iterable[_Placed], findings: Findings) -> None:
-    """A plain read may be stale, but what it has seen is committed. A write of unknown outcome never ends."""
+    """A causal read may be stale, but what it has seen is committed. A write of unknown outcome never ends."""
     running: list[tuple[int, int, _Placed]] = []
     newest: _Placed | None = None
     for number, one in enumerate(sorted(operations, key=lambda one: one.line["t0"])):
@@ -152,17 +153,21 @@ def counts(history: History, table: str) -> dict[str, int]:
         outcome = "conflict" if "conflict" in line else line["r"]
         found["plain" if outcome == "ok" and not line["if"] else outcome] += 1
         found["transactions"] += line["r"] == "ok" and "order" in line
-    return {**found, "reads": len(history.row_reads.get(table, []))}
+    reads = history.row_reads.get(table, [])
+    return {**found, "reads": len(reads), "http_reads": sum("http" in line for line in reads)}
 
 
 def untested(history: History, workloads: Sequence[str]) -> list[str]:
-    """Why the run says nothing about conditions, for each of ``workloads`` that has some."""
-    return [
+    """Why the run says nothing about conditions or about HTTP, for each of ``workloads`` that tests those."""
+    reasons = [
         f"{table} is inconclusive: {what}"
         for table in TABLES
         for outcome, what in (("ok", "no conditional write succeeded"), ("conflict", "no write had a conflict"))
         if table in workloads and not counts(history, table)[outcome]
     ]
+    if REGISTER in workloads and not counts(history, REGISTER)["http_reads"]:
+        reasons.append(f"{REGISTER} is inconclusive: no read over HTTP succeeded")
+    return reasons
 
 
 CHECKERS: tuple[Checker, ...] = (check_tables,)

@@ -24,7 +24,7 @@ def print_summary(outcome: Outcome) -> None:
         print(
             f"  {table}: {of['ok']:,} conditional writes acknowledged ({of['transactions']:,} by workers),"
             f" {of['conflict']:,} conflicts, {of['plain']:,} plain writes, {of['fail']:,} rejected,"
-            f" {of['info']:,} of unknown outcome, {of['reads']:,} reads"
+            f" {of['info']:,} of unknown outcome, {of['reads']:,} reads ({of['http_reads']:,} over HTTP)"
         )
     kinds = ", ".join(f"{name} {count}" for name, count in results["faults"].items())
     print(f"  {len(outcome.faults)} faults ({kinds or 'none'}), {outcome.skipped} more skipped")

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 NAMES = ("append", "atomic", "idempotent", "recency", "tail", "replay", "mixed", "queue", "pipeline", "keyed")
 NAMES += ("bank", "register")
 """Those that run by default."""
+HTTP = "register"
+"""The one that also reads over HTTP. Without it, nodes and edges have no web port."""
 PUSH = "push"
 """It runs only if it is named, because it needs Node.js and two more processes."""
 MQTT = {"mqtt": 1, "mqtt_once": 2}

@@ -116,8 +116,9 @@ async def handle(worker: GroupWorker, job: Job) -> None:
 
 
 async def _read_after(worker: GroupWorker, job: Job) -> None:
+    """Records a causal read, which must include the job's commit without asking the leader."""
     session = worker.session
     began = session.now()
     with suppress(LanyingError):  # expected during faults
-        page = await worker.client.table(REGISTER).page(limit=1, timeout=ASK_S)
+        page = await worker.client.table(REGISTER).page(limit=1, linearizable=False, timeout=ASK_S)
         session.record({"f": "job_read", "t0": began, "t1": session.now(), "seq": job.seq, "as_of": page.seq})

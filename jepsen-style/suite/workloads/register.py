@@ -1,6 +1,7 @@
 """Clients read, write and compare-and-set the same few rows at the same moment. The history must be linearizable.
 
-They move on to new rows every few seconds, so they also race to create a row.
+They move on to new rows every few seconds, so they also race to create a row. Most reads have the default
+options, and the others are causal. Each worker also reads those rows over HTTP (`suite.http_reader`).
 
 Anomalies:
 
@@ -12,8 +13,10 @@ Anomalies:
 
 from __future__ import annotations
 
+import trio
+
 import lanyinglog
-from suite import table_client
+from suite import http_reader, table_client
 from suite.client_session import Session
 from suite.history import REGISTER
 
@@ -28,14 +31,20 @@ PLAIN = 0.15
 
 async def run(session: Session) -> None:
     """Reads and writes until the run stops."""
-    await table_client.race(session, _step)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(http_reader.read_until_stopped, session, REGISTER, _choose_key)
+        await table_client.race(session, _step)
+
+
+def _choose_key(session: Session) -> str:
+    return f"r{session.now() // ROWS_NS}.{session.rng.randrange(ROWS)}"
 
 
 async def _step(session: Session, client: lanyinglog.Client) -> None:
-    key = f"r{session.now() // ROWS_NS}.{session.rng.randrange(ROWS)}"
+    key = _choose_key(session)
     required = {}
     if session.rng.random() >= PLAIN:
-        # After a plain read, the condition may be one that held long ago.
+        # After a causal read, the condition may be one that held long ago.
         rows = await table_client.read(session, client, REGISTER, [key], linearizable=session.rng.random() < 0.7)
         if rows is None:
             return

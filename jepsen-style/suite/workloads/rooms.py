@@ -11,12 +11,10 @@ Anomalies:
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-import jwt
 import trio
 
 import lanyinglog
@@ -25,8 +23,9 @@ from lanyinglog.errors import LanyingError
 from lanyinglog.format.rooms import addition, removal
 from lanyinglog.format.tables import Change
 from suite.client_session import OPERATION_S_MAX, Session
+from suite.lasting_tokens import TOKEN_LIFE_S, lasting_token
 from suite.message_ids import ROOMS, SPEAKER, room_number
-from suite.mqtt_device import CLOCK_STEP_S_MAX, RETRY_S
+from suite.mqtt_device import RETRY_S
 from suite.room_users import LOBBY, MqttUser, RoomUser, School, TcpUser
 
 USERS = ("anna", "anna:7b", "李娜", "b.c")
@@ -54,7 +53,8 @@ async def run(session: Session) -> Callable[[], Awaitable[None]] | None:
     async with lanyinglog.connect(session.server_list(), timeout=OPERATION_S_MAX) as client:
         if (private := await _set_up(session, client, school)) is None:
             return None
-        users = [kind(school, others.pop(), name, _token(private, name)) for name in USERS for kind in PROTOCOLS]
+        token_of = partial(lasting_token, private, key=KEY)
+        users = [kind(school, others.pop(), name, token_of(user=name)) for name in USERS for kind in PROTOCOLS]
         async with trio.open_nursery() as serving:
             for user in users:
                 serving.start_soon(user.run)
@@ -70,18 +70,12 @@ async def _set_up(session: Session, client: lanyinglog.Client, school: School) -
     private, public = new_key()
     while not session.stopping:
         with suppress(LanyingError):
-            await client.ask("key_set", key=KEY, public=public, life_s=2 * CLOCK_STEP_S_MAX, **RIGHTS)
+            await client.ask("key_set", key=KEY, public=public, life_s=TOKEN_LIFE_S, **RIGHTS)
             acks = await client.publish_batch([one for name in USERS for one in addition(ROOMS[LOBBY], name, SPEAKER)])
             school.acked_seq = acks[-1].seq
             return private
         await session.sleep(RETRY_S)
     return None
-
-
-def _token(private: str, user: str) -> str:
-    now = int(time.time())
-    times = {"iat": now - CLOCK_STEP_S_MAX, "exp": now + CLOCK_STEP_S_MAX}
-    return jwt.encode({"iss": KEY, "aud": "suite", "sub": user, **times}, private, "ES256")
 
 
 async def _administer(lane: Session, client: lanyinglog.Client, school: School, users: Sequence[RoomUser]) -> None:
