@@ -109,15 +109,17 @@ const MAY_BE_SENT = t`It may have been sent. Try again without changing it, and 
 const EARLIER_MAY_BE_SENT = t`An earlier attempt may have been sent: check that before you change it.`
 
 /**
- * Posts `body` under an idempotency key that is kept, also over a reload, until a reply says that it is stored. So the
- * node takes the same body for a repetition until then, and for a new one afterwards.
+ * Posts `body` under an idempotency key of its own. That is kept, also over a reload, until a reply says that a body is
+ * stored. So the node takes the same body for a repetition until then, and for a new one afterwards.
  */
 async function postOnce(path, body) {
-  const name = `unanswered ${path}`
+  const name = `unanswered keys ${path}`
   const isRetry = name in storage
-  storage[name] ??= crypto.getRandomValues(new Uint32Array(4)).join("-")
+  const keys = JSON.parse(storage[name] ?? "{}")
+  const key = (keys[JSON.stringify(body)] ??= crypto.getRandomValues(new Uint32Array(4)).join("-"))
+  storage[name] = JSON.stringify(keys)
   try {
-    const reply = await request(path, body, { "idempotency-key": storage[name] })
+    const reply = await request(path, body, { "idempotency-key": key })
     delete storage[name]
     return reply
   } catch (error) {
@@ -267,10 +269,10 @@ function slipsOf({ title, body, url, args = {}, actions = [] }) {
 }
 
 function rulesOf(name) {
-  if (!categories.has(name)) return name && name !== NO_CATEGORY ? t`it was never set, so it needs no consent, and has no quiet hours and no cap` : t`consent is not checked, and there are no quiet hours and no cap`
+  if (!categories.has(name)) return name && name !== NO_CATEGORY ? t`it was never set, so it needs no consent, and only users' own quiet hours hold it` : t`consent is not checked, there is no cap, and only users' own quiet hours hold it`
   const { cap, quiet, zone, opt_in, ignore_quiet } = categories.get(name)
   const rules = [cap && t`at most ${cap}`, quiet && t`quiet from ${quiet[0]} to ${quiet[1]} in the user's zone, or else ${zone}`, ignore_quiet && t`also in users' own quiet hours`, opt_in && t`only with consent`]
-  return rules.filter(Boolean).join("; ") || t`no quiet hours and no cap`
+  return rules.filter(Boolean).join("; ") || t`no cap, and only users' own quiet hours`
 }
 
 /** Any warnings, and a card for each language in which users get `notification`. */

@@ -5,6 +5,7 @@ from support.client.table_scenarios import go
 
 import lanyinglog
 import lanyinglog.sync
+from lanyinglog.client.rooms import add_members
 from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format.rooms import ROOMS_TABLE
 
@@ -28,12 +29,37 @@ def test_members_are_added_changed_listed_and_removed(cluster, backend):
         assert await rooms.of("anna") == {"7": "speaker", "7:anna": ""}
         async with rooms.watch(user="anna") as own:
             assert len([one async for one in own.current()]) == 2
-            await rooms.add("7", "anna")
+            await rooms.add("7", "anna", role="")
             await rooms.remove("7", ["anna", "nobody"])
             assert brief([await anext(own), await anext(own)]) == [("7", "anna", "", False), ("7", "anna", "", True)]
         assert (await rooms.members("7"), await rooms.of("anna")) == ({"李:4:": "speaker"}, {"7:anna": ""})
 
     go(backend, cluster, main)
+
+
+def test_without_a_role_members_keep_theirs(client):
+    client.rooms.add("7b", "anna", role="teacher")
+    client.rooms.add("7b", ["anna", "ben"])
+    client.rooms.add_many([("7b", "anna", None), ("7b", "cem", "speaker"), ("7b", "cem", None)])
+    assert client.rooms.members("7b") == {"anna": "teacher", "ben": "", "cem": "speaker"}
+
+
+def test_a_role_that_is_given_between_the_read_and_the_write_stays(cluster, backend):
+    async def main(client, _):
+        async def store(changes, conditions):
+            await client.rooms.add("7b", "anna", role="teacher")
+            await client.publish_batch(changes, conditions=conditions)
+
+        await add_members(client.table(ROOMS_TABLE), [("7b", "anna", None), ("7b", "ben", None)], store)
+        assert await client.rooms.members("7b") == {"anna": "teacher", "ben": ""}
+
+    go(backend, cluster, main)
+
+
+def test_more_users_than_a_batch_has_conditions_are_added_in_one(client):
+    users = [f"{number:0255}" for number in range(1_000)]
+    client.rooms.add("r" * 64, users)
+    assert list(client.rooms.members("r" * 64)) == users
 
 
 def test_a_batch_changes_members_together_with_its_messages_or_not_at_all(client):
@@ -48,6 +74,19 @@ def test_a_batch_changes_members_together_with_its_messages_or_not_at_all(client
             batch.remove_from_room("7b", "ben")
             batch.add("room.7b.chat", "hello")
         assert brief([next(members), next(members)]) == [("7b", "anna", "teacher", False), ("7b", "ben", "", True)]
+
+
+def test_a_batch_without_a_role_adds_only_new_members(client):
+    client.rooms.add("7b", "anna", role="teacher")
+    with pytest.raises(Conflict, match="name the role"), client.batch() as batch:
+        batch.add_to_room("7b", ["ben", "anna"])
+    assert client.rooms.members("7b") == {"anna": "teacher"}
+    with client.batch() as batch:
+        with pytest.raises(BadRequest, match="256 conditions"):
+            batch.add_to_room("7b", map(str, range(257)))
+        batch.add_to_room("7b", "ben")
+        batch.add_to_room("7b", "anna", role="")
+    assert client.rooms.members("7b") == {"anna": "", "ben": ""}
 
 
 def test_more_than_a_batch_of_the_longest_names_is_added_but_nothing_if_one_is_invalid(client):
