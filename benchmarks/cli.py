@@ -1,5 +1,5 @@
 """The commands ``list``, ``run``, ``compare``, ``since``, ``single``, ``push``, ``import``, ``mqtt``, ``scale``,
-``conditions``, ``history``, ``outbox``, ``overload``, ``presence``, ``reads``, ``rooms``, ``shapes``,
+``calls``, ``conditions``, ``history``, ``outbox``, ``overload``, ``presence``, ``reads``, ``rooms``, ``shapes``,
 ``learning`` and ``report``.
 """
 
@@ -17,6 +17,7 @@ from types import ModuleType
 
 from benchmarks import overload
 from benchmarks.commands import (
+    calls,
     conditions,
     history,
     learning,
@@ -54,7 +55,7 @@ def main(arguments: Sequence[str]) -> int:
     )  # like Ctrl-C: clusters end, and what was measured is shown
     try:
         others = {"since": _since, "single": _single, "lone": _single, "learning": _learning, "push": _push}
-        others |= {"import": _import, "reads": _reads}
+        others |= {"import": _import, "reads": _reads, "calls": partial(_parts, calls)}
         others |= {"mqtt": partial(_parts, mqtt), "scale": partial(_parts, scale_out)}
         others |= {"conditions": partial(_parts, conditions), "outbox": partial(_parts, outbox)}
         others |= {"history": partial(_parts, history), "presence": partial(_parts, presence)}
@@ -132,6 +133,8 @@ def _parser(*, with_shapes: bool) -> argparse.ArgumentParser:
         "overload", help="elections under crowds, and goodput when callers time out and retry"
     )
     in_parts[crowded] = overload.PARTS
+    called = commands.add_parser("calls", help="the CPU time of each ordinary call, through each interface")
+    in_parts[called] = calls.PARTS
     for one, parts in in_parts.items():
         one.add_argument("--parts", metavar="A,B", type=_names(parts), help=f"of {', '.join(parts)} [all]")
         one.add_argument("--quick", action="store_true", help="small sizes, to see that it works")

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from itertools import cycle, islice
 
@@ -27,10 +27,12 @@ STOCK, THANKS = 10**9, "Thank you for your order"
 KEYED_FILTER = f"{TOPIC}.*"
 SCENARIOS = (
     "throughput", "realistic", "http", "latency", "tail", "replay", "producers", "fan-out", "cpu", "catch-up",
-    "failover", "growth", "drain", "jobs", "idle", "browsers", "topics", "inbox", "personal", "table", "order",
-    "invoice", "rented-latency", "rented-realistic", "rented-order",
+    "failover", "growth", "drain", "jobs", "idle", "browsers", "topics", "inbox", "personal", "table", "get",
+    "order", "invoice", "rented-latency", "rented-realistic", "rented-order",
 )  # fmt: skip
 """Names of all scenarios."""
+Get = Callable[[str], Awaitable[bytes | None]]
+"""Returns the value of a key, or None if it has none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +211,10 @@ class Cluster:
     def table_client(self) -> TableClient:
         """A new connection to the leader. The table exists, and from now on `restart` waits for it."""
         raise self._unsupported("table")
+
+    def row_getter(self, rows: Mapping[str, bytes], *, at_leader: bool) -> AbstractAsyncContextManager[Get]:
+        """Stores ``rows``, and connects to the leader or to a follower. Its gets have the default options."""
+        raise self._unsupported("get")
 
     def order(self, buyers: int, products: int, seconds: int) -> float:
         """Orders a second. Each is one commit of a lower stock, an order and a notification."""

@@ -1,5 +1,5 @@
-"""``python benchmarks reads REVISION``: compares concurrent gets, inboxes and one ``lanyinglog publish`` with an
-earlier revision. As in `single_publish`, a cluster of each version stays up, and they take turns.
+"""``python benchmarks reads REVISION``: compares concurrent causal gets, inboxes and one ``lanyinglog publish`` with
+an earlier revision. As in `single_publish`, a cluster of each version stays up, and they take turns.
 
 Each version uses its own clients, for five rounds after one that warms up. The figures are the medians, and the median
 of the ratios within a round. ``--parts`` selects:

@@ -11,7 +11,7 @@ async function measure() {
   async function getOn() {
     for (; performance.now() < began + 1000 * seconds; count++) {
       const key = keys[Math.floor(Math.random() * keys.length)]
-      if ((await table.get(key))?.key !== key) throw new Error(`a get of ${key} returned another row`)
+      if ((await table.get(key, { linearizable: false }))?.key !== key) throw new Error(`a get of ${key} returned another row`)
     }
   }
   await Promise.all(Array.from({ length: Number(callers) }, getOn))

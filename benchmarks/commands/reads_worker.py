@@ -47,7 +47,7 @@ async def _get_in_tasks(servers: str, callers: int) -> Gets:
     async def get_on() -> None:
         nonlocal count
         while not count or time.perf_counter() < began + SECONDS:
-            _check(await table.get(key := KEYS[int(random.random() * ROWS)]), key)
+            _check(await table.get(key := KEYS[int(random.random() * ROWS)], linearizable=False), key)
             count += 1
 
     async with lanyinglog.connect(servers) as client:
@@ -68,7 +68,7 @@ def _in_threads(servers: str, callers: int) -> Gets:
     def get_on(_: int) -> int:
         count = 0
         while not count or time.perf_counter() < began + SECONDS:
-            _check(table.get(key := KEYS[int(random.random() * ROWS)]), key)
+            _check(table.get(key := KEYS[int(random.random() * ROWS)], linearizable=False), key)
             count += 1
         return count
 

@@ -22,6 +22,7 @@ from benchmarks.scenarios import (
     drain,
     failover,
     fan_out,
+    get,
     growth,
     http,
     idle,
@@ -64,6 +65,7 @@ ALL: dict[str, Scenario] = {
         inbox,
         personal,
         table,
+        get,
         order,
         invoice,
     )

@@ -5,7 +5,8 @@ connections to the leader each have one request in flight. Payloads and rows hav
 and its settle counts as a second request. No pusher runs, so a notification is only stored.
 
 The peer is etcd's JSON gateway, where a publish is a put of a new key. Its members have TLS among themselves, and its
-requests have no token.
+requests have no token. A get is linearizable, which is the default of both systems. Beside a causal get stands etcd's
+serializable one, which asks no other member either.
 """
 
 from __future__ import annotations
@@ -46,15 +47,15 @@ STEPS: dict[str, Step] = {
     "keyed publish": lambda connection, n: connection.post(f"/v1/topics/{TOPIC}", PAYLOAD, idempotency_key=f"k{n}"),
     "notify": _notify,
     "get": lambda connection, n: connection.get(f"/v1/tables/{TABLE}/{n % ROWS}"),
-    "linearizable get": lambda connection, n: connection.get(f"/v1/tables/{TABLE}/{n % ROWS}?linearizable=true"),
+    "causal get": lambda connection, n: connection.get(f"/v1/tables/{TABLE}/{n % ROWS}?linearizable=false"),
     "fetch and settle": _fetch_and_settle,
 }
 
 
 ETCD_STEPS: dict[str, Step] = {
     "publish": lambda connection, n: etcd.http_put(connection, f"{TOPIC}/{n}"),
-    "get": lambda connection, n: etcd.http_get(connection, str(n % ROWS), is_linearizable=False),
-    "linearizable get": lambda connection, n: etcd.http_get(connection, str(n % ROWS), is_linearizable=True),
+    "get": lambda connection, n: etcd.http_get(connection, str(n % ROWS), is_linearizable=True),
+    "causal get": lambda connection, n: etcd.http_get(connection, str(n % ROWS), is_linearizable=False),
 }
 
 

@@ -311,7 +311,7 @@ def _table_get(task: Task) -> Steps:
         table, keys = client.table(_table(task)), task.messages.shape.keys
         yield 0
         for chunk in _chunks(iter(range(task.count)), 10):
-            yield len(table.get_many([f"k{number * 7_919 % keys}" for number in chunk]))
+            yield len(table.get_many([f"k{number * 7_919 % keys}" for number in chunk], linearizable=False))
 
 
 def _table_scan(task: Task) -> Steps:
@@ -319,7 +319,7 @@ def _table_scan(task: Task) -> Steps:
         table, after = client.table(_table(task)), None
         yield 0
         while True:
-            page = table.page(after=after, limit=10)
+            page = table.page(after=after, limit=10, linearizable=False)
             after = page.after
             yield len(page.rows)
 
@@ -371,5 +371,5 @@ WAYS = {
     "table-get": Way(_table_get),
     "table-scan": Way(_table_scan),
     "table-watch": Way(_table_watch),
-    "http-get": Way(lambda task: _as_users(task, lambda http: http.get("/v1/tables/users"))),
+    "http-get": Way(lambda task: _as_users(task, lambda http: http.get("/v1/tables/users?linearizable=false"))),
 }

@@ -13,7 +13,7 @@ import json
 import time
 import urllib.request
 from base64 import b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from itertools import count as count_from
 from typing import Any, TypeVar
 
@@ -22,7 +22,7 @@ from benchmarks.harness.machine_info import program_version
 from benchmarks.pace import paced
 from benchmarks.processes import BenchmarkError, ProcessGroup, find_program, process_group
 from benchmarks.schedule import Schedule, latency_s, now_ns
-from benchmarks.system import NODES, Cluster, Load, PublishResult, System
+from benchmarks.system import NODES, Cluster, Get, Load, PublishResult, System
 
 T = TypeVar("T")
 IN_FLIGHT = 256
@@ -146,15 +146,36 @@ class EtcdCluster(Cluster):
         self.group.wait(lambda: all(map(_is_healthy, self._clients)), what="healthy members")
 
     def http_target(self, *, jobs: int) -> HttpTarget:
+        target = HttpTarget(self._leader_port(), "")
+        if not self._has_rows:
+            with contextlib.closing(HttpConnection(target)) as connection:
+                for number in range(ROWS):
+                    http_put(connection, str(number))
+            self._has_rows = True
+        return target
+
+    def _leader_port(self) -> int:
         for port in self._clients:
-            with contextlib.closing(HttpConnection(target := HttpTarget(port, ""))) as connection:
+            with contextlib.closing(HttpConnection(HttpTarget(port, ""))) as connection:
                 status = json.loads(connection.post("/v3/maintenance/status", b"{}"))
                 if status.get("leader") == status["header"]["member_id"]:
-                    for number in range(0 if self._has_rows else ROWS):
-                        http_put(connection, str(number))
-                    self._has_rows = True
-                    return target
+                    return port
         raise BenchmarkError("etcd has no leader")
+
+    @contextlib.asynccontextmanager
+    async def row_getter(self, rows: Mapping[str, bytes], *, at_leader: bool) -> AsyncIterator[Get]:
+        import grpc
+
+        async def get(key: str) -> bytes | None:
+            found = key_values(await read(encode((1, key.encode()))), 2)
+            return found[0][1] if found else None
+
+        leader = self._leader_port()
+        port = next(port for port in self._clients if (port == leader) == at_leader)
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            store, read = channel.unary_unary(PUT), channel.unary_unary(RANGE)
+            await asyncio.gather(*(store(encode((1, key.encode()), (2, value))) for key, value in rows.items()))
+            yield get
 
     def _run(self, work: Callable[[Any], Awaitable[T]]) -> T:
         async def run() -> T:
@@ -257,7 +278,7 @@ class Etcd(System):
     name = "etcd"
     client = "grpcio (Python)"
     durability = "fdatasync on a majority of 3 before the reply"
-    scenarios = frozenset({"throughput", "latency", "tail", "replay", "cpu", "http"})
+    scenarios = frozenset({"throughput", "latency", "tail", "replay", "cpu", "http", "get"})
 
     def missing(self) -> list[str]:
         missing = []

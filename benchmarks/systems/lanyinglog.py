@@ -12,7 +12,7 @@ import ssl
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from itertools import count as count_from
 from pathlib import Path
 from typing import Any
@@ -40,6 +40,7 @@ from benchmarks.system import (
     Cluster,
     ConnectionScript,
     FanOutResult,
+    Get,
     KeyedLoad,
     Load,
     PublishResult,
@@ -98,6 +99,10 @@ class LanyingCluster(Cluster):
     @property
     def nodes(self) -> Sequence[str]:
         return self._names
+
+    def address_of(self, name: str) -> str:
+        """The address of a node's client port."""
+        return f"127.0.0.1:{self._clients[name]}"
 
     # ------------------------------------------------------------------------------------------------- nodes
     def start(self, name: str, *more: str) -> None:
@@ -362,6 +367,12 @@ class LanyingCluster(Cluster):
     def table_client(self) -> TableClient:
         return lanyinglog_raw.LanyingTableClient(self._leader_port)
 
+    def row_getter(self, rows: Mapping[str, bytes], *, at_leader: bool) -> contextlib.AbstractAsyncContextManager[Get]:
+        with product.sync.connect(self.servers) as client, client.batch() as batch:
+            for key, value in rows.items():
+                batch.put(TABLE, key, value)
+        return _getter(self.address_of(self.leader() if at_leader else self.follower()))
+
     @contextlib.contextmanager
     def subscriber_scripts(self, topics: Sequence[str]) -> Iterator[tuple[str, str, Sequence[ConnectionScript]]]:
         node = self.follower()
@@ -478,6 +489,17 @@ class TlsCluster(LanyingCluster):
             return HttpTarget(self._web[client.log_info()["node"]], self._token)
 
 
+@contextlib.asynccontextmanager
+async def _getter(server: str) -> AsyncIterator[Get]:
+    async def get(key: str) -> bytes | None:
+        row = await table.get(key)
+        return None if row is None else row.value
+
+    async with product.connect(server, timeout=ANSWER_S_MAX) as client:
+        table = client.table(TABLE)
+        yield get
+
+
 def _producer(port: int, run: bytes, requests: int) -> ConnectionScript:
     """A producer with ``requests`` batches of one message, numbered as the protocol demands."""
     producer = secrets.token_bytes(16)
@@ -499,7 +521,7 @@ class Lanyinglog(System):
     """Three synced replicas."""
 
     name = "lanyinglog"
-    client = "its Python client under trio; under asyncio in jobs and invoice"
+    client = "its Python client under trio; under asyncio in jobs, get and invoice"
     durability = "fdatasync on a majority of 3 before the acknowledgement"
     scenarios = frozenset(SCENARIOS)
 
