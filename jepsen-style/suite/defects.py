@@ -262,20 +262,20 @@ def _reads_join_a_question() -> Sequence[Change]:
     return [(leader_seq, "SharedCall", JoinedCall)]
 
 
-def _edge_reads_join_a_question() -> Sequence[Change]:
+def _edge_keeps_an_answer() -> Sequence[Change]:
     from lanyinglog.log.remote.proposer import RemoteProposer
 
-    ask = RemoteProposer._ask_newest
+    ask = RemoteProposer.newest_seq
+    kept: dict[RemoteProposer, tuple[int, float]] = {}
 
-    def leaving_it_open(self: RemoteProposer) -> None:
-        outcome = self._next_newest
-        if outcome is not None and outcome._is_known.is_set():
-            outcome = self._next_newest = None
-        ask(self)
-        if self._is_asking_newest:
-            self._next_newest = outcome
+    async def keeping(self: RemoteProposer, *witness: Any) -> int:
+        seq, until = kept.get(self, (0, 0.0))
+        if time.monotonic() > until:
+            seq = await ask(self, *witness)
+            kept[self] = seq, time.monotonic() + 0.1
+        return seq
 
-    return [(RemoteProposer, "_ask_newest", leaving_it_open)]
+    return [(RemoteProposer, "newest_seq", keeping)]
 
 
 # ------------------------------------------------------------------------------------------------------------- writers
@@ -582,15 +582,17 @@ DEFECTS: dict[str, Defect] = {
     ),
     "read-reuses-answer": Defect(
         "a node's read uses the leader's answer to a question that was sent before it arrived",
-        ("slow", "pause"),
+        ("slow",),
         _reads_join_a_question,
+        scenario="late-answers",
         workloads=("register",),
         caught_by=["not-linearizable"],
     ),
     "edge-reuses-answer": Defect(
-        "an edge's read uses the leader's answer to a question that was sent before it arrived",
-        ("slow", "pause-edge"),
-        _edge_reads_join_a_question,
+        "an edge uses the leader's answer for all reads of the next 100 ms",
+        ("slow",),
+        _edge_keeps_an_answer,
+        scenario="late-answers",
         workloads=("register",),
         edges=2,
         caught_by=["not-linearizable"],

@@ -1,7 +1,8 @@
 """Reads rows over HTTP with the default options, and records them as linearizable.
 
 A reader stays with its server for a while, whatever that answers. So it also reads at a node that is cut off, which
-a client would leave. It has a token, because a web port beyond loopback serves nobody without one.
+a client would leave. It has two connections, so that a read can arrive while the server asks the leader for another.
+It has a token, because a web port beyond loopback serves nobody without one.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from suite.client_session import OPERATION_S_MAX, Session
 from suite.lasting_tokens import TOKEN_LIFE_S, lasting_token
 
 STAY_S = (1.0, 4.0)
+CONNECTIONS = 2
 RETRY_S = 0.1
 SCANS = 0.3
 """The share of reads that scan for their row."""
@@ -30,17 +32,26 @@ SCANS = 0.3
 
 async def read_until_stopped(session: Session, table: str, choose_key: Callable[[Session], str]) -> None:
     """Reads at one server after the other. No key that ``choose_key`` returns may be the prefix of another."""
+
+    async def read_at(server: str) -> None:
+        try:
+            async with await trio.open_tcp_stream(*session.ports[server]["http"]) as stream:
+                reader = HttpReader(stream, server, token)
+                while await session.pace():
+                    began = trio.current_time()
+                    await reader.read(session, table, choose_key(session))
+                    # Reads that have shared an answer end together. Without a pause, the next would begin together.
+                    await session.sleep(session.rng.uniform(0, trio.current_time() - began))
+        except (OSError, h11.RemoteProtocolError, *ENDS):
+            await session.sleep(RETRY_S)
+
     token = await _new_token(session, table)
     while not session.stopping:
         server = session.rng.choice(list(session.servers))
         with trio.move_on_after(session.rng.uniform(*STAY_S)):
-            try:
-                async with await trio.open_tcp_stream(*session.ports[server]["http"]) as stream:
-                    reader = HttpReader(stream, server, token)
-                    while await session.pace():
-                        await reader.read(session, table, choose_key(session))
-            except (OSError, h11.RemoteProtocolError, *ENDS):
-                await session.sleep(RETRY_S)
+            async with trio.open_nursery() as nursery:
+                for _ in range(CONNECTIONS):
+                    nursery.start_soon(read_at, server)
 
 
 async def _new_token(session: Session, table: str) -> str:
@@ -79,7 +90,7 @@ class HttpReader:
         status, answer = await self._ask(f"/v1/tables/{table}/{key}?format=json")
         if status == 200:
             return [answer]
-        return [] if answer["code"] == "no_row" else None
+        return [] if answer["error"] == "no_row" else None
 
     async def _scan(self, table: str, key: str) -> list[dict[str, Any]] | None:
         status, answer = await self._ask(f"/v1/tables/{table}?prefix={key}")
@@ -97,7 +108,7 @@ class HttpReader:
         status, body = 0, b""
         while not isinstance(event := connection.next_event(), h11.EndOfMessage):
             if event is h11.NEED_DATA:
-                connection.receive_data(await self._stream.receive_some())
+                connection.receive_data(bytes(await self._stream.receive_some()))
             elif isinstance(event, h11.Response):
                 status = event.status_code
             elif isinstance(event, h11.Data):

@@ -128,7 +128,7 @@ class Receivers:
 
 
 def registrations_left(client: sync.Client) -> str:
-    rows = client.table(names.USERS_TABLE).get_many(map(names.profile_key, push_setup.USERS))
+    rows = client.table(names.USERS_TABLE).get_many(map(names.profile_key, push_setup.USERS), linearizable=False)
     devices = sum(len(profile_of(row).devices) for row in rows.values())
     left = len(push_setup.USERS) * len(push_setup.PROVIDERS) - devices
     return f"{left} devices are not registered" if left else ""
@@ -141,7 +141,7 @@ def work_left(client: sync.Client, *, within_s: float) -> str:
         if names.is_pushers_group(row["group"], row["filters"]) and (row["behind"] or row["held"] or row["failed"]):
             return f"the group {row['group']} is {row['why']}"
     for table in (names.WAKEUPS_TABLE, names.TIMERS_TABLE):
-        first = next(client.table(table).scan(min_seq=seq), None)
+        first = next(client.table(table).scan(min_seq=seq, linearizable=False), None)
         if first is not None and due_at(first.key) < time.time() + within_s:
             return f"the timer {first.key} has not fired"
     for one in client.broadcasts.list():

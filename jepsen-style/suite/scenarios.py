@@ -122,6 +122,13 @@ SCENARIOS: dict[str, Scenario] = {
         cycle_s=2.0,
         script=((0.0, 1.4, "partition", "leader", {"kind": "one-way-in", "lost": False}),),
     ),
+    "late-answers": Scenario(
+        "our own: a follower's links are slow, so a read can reach it after a write that the leader's answer under "
+        "way does not include. That read must wait for the next answer.",
+        nodes=3,
+        cycle_s=3.0,
+        script=((0.0, 2.5, "slow", "follower", {"delay_ms": 150.0}),),
+    ),
     "coordinated-power-loss": Scenario(
         "NATS 2.12 (Jepsen, 2025): all nodes lose power at the same moment, again and again.",
         nodes=3,
