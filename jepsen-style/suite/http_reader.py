@@ -25,6 +25,9 @@ from suite.lasting_tokens import TOKEN_LIFE_S, lasting_token
 
 STAY_S = (1.0, 4.0)
 CONNECTIONS = 2
+PAUSE_S_MAX = 0.25
+"""Reads that have shared an answer end together, so a random pause parts the next ones. The pace of the workload would
+not do, because at a low rate it is longer than a stay."""
 RETRY_S = 0.1
 SCANS = 0.3
 """The share of reads that scan for their row."""
@@ -37,11 +40,9 @@ async def read_until_stopped(session: Session, table: str, choose_key: Callable[
         try:
             async with await trio.open_tcp_stream(*session.ports[server]["http"]) as stream:
                 reader = HttpReader(stream, server, token)
-                while await session.pace():
-                    began = trio.current_time()
+                while not session.stopping:
                     await reader.read(session, table, choose_key(session))
-                    # Reads that have shared an answer end together. Without a pause, the next would begin together.
-                    await session.sleep(session.rng.uniform(0, trio.current_time() - began))
+                    await session.sleep(session.rng.uniform(0, PAUSE_S_MAX))
         except (OSError, h11.RemoteProtocolError, *ENDS):
             await session.sleep(RETRY_S)
 
