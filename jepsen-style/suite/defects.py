@@ -245,6 +245,39 @@ def _resumes_one_late() -> Sequence[Change]:
     return [(Cursor, "__init__", skip)]
 
 
+def _reads_join_a_question() -> Sequence[Change]:
+    """Only `LeaderSeq` gets the defect, although others use a `SharedCall` too."""
+    from lanyinglog.session import leader_seq
+    from lanyinglog.tasks.shared_call import SharedCall
+
+    class JoinedCall(SharedCall[Any]):
+        async def call(self) -> Any:
+            finished = self._newest_finished
+            if self._run_ended is not None:
+                await self._run_ended.wait()
+            if self._newest_finished > finished:
+                return self._result
+            return await super().call()
+
+    return [(leader_seq, "SharedCall", JoinedCall)]
+
+
+def _edge_keeps_an_answer() -> Sequence[Change]:
+    from lanyinglog.log.remote.proposer import RemoteProposer
+
+    ask = RemoteProposer.newest_seq
+    kept: dict[RemoteProposer, tuple[int, float]] = {}
+
+    async def keeping(self: RemoteProposer, *witness: Any) -> int:
+        seq, until = kept.get(self, (0, 0.0))
+        if time.monotonic() > until:
+            seq = await ask(self, *witness)
+            kept[self] = seq, time.monotonic() + 0.1
+        return seq
+
+    return [(RemoteProposer, "newest_seq", keeping)]
+
+
 # ------------------------------------------------------------------------------------------------------------- writers
 def _publishes_late() -> Sequence[Change]:
     from lanyinglog.client.client import Client
@@ -546,6 +579,23 @@ DEFECTS: dict[str, Defect] = {
         _simulated("stock_read_misses_job"),
         workloads=("queue",),
         caught_by=["job-unread"],
+    ),
+    "read-reuses-answer": Defect(
+        "a node's read uses the leader's answer to a question that was sent before it arrived",
+        ("slow",),
+        _reads_join_a_question,
+        scenario="late-answers",
+        workloads=("register",),
+        caught_by=["not-linearizable"],
+    ),
+    "edge-reuses-answer": Defect(
+        "an edge uses the leader's answer for all reads of the next 100 ms",
+        ("slow",),
+        _edge_keeps_an_answer,
+        scenario="late-answers",
+        workloads=("register",),
+        edges=2,
+        caught_by=["not-linearizable"],
     ),
     "edge-denies-forwarded": Defect(
         "an edge says that a batch is not stored, although it has forwarded it",
