@@ -180,7 +180,7 @@ class KeyReused(BadRequest):
     """
 
     code = "key_reused"
-    advice = "give new content a new key; if attempts may differ, let the key alone count, with identified_by"
+    advice = "give new content a new key; if attempts may differ, pass identified_by with each, also the first"
 
     @property
     def first_seq(self) -> int:
@@ -293,7 +293,7 @@ class SumUnknown(LanyingError):
     advice = "do not repeat the increment, unless you want to add again"
 
 
-CAUSAL_READ_HINT = ". A read with linearizable=False needs no leader, but its rows may be out of date"
+CAUSAL_READ_HINT = ". A table's get or scan with linearizable=False needs no leader, but its rows may be out of date"
 """Ends the message of a linearizable read's `Unavailable`."""
 
 

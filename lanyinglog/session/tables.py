@@ -9,7 +9,7 @@ from lanyinglog.access.room_guard import with_newest_rooms
 from lanyinglog.errors import BadRequest, NoLeader, Trimmed
 from lanyinglog.format.batch import decode_run
 from lanyinglog.format.tables import KeySet, Row, RowPage, check_table, encode_key, encode_prefix, table_of, table_topic
-from lanyinglog.log.interfaces import ReadableLog
+from lanyinglog.log.interfaces import ReadableLog, ReadableTables
 from lanyinglog.wire.requests import Subscribe
 from lanyinglog.wire.tables import RowsGet, RowsScan
 
@@ -55,17 +55,27 @@ async def read(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -
 async def _read(asked: RowsGet | RowsScan, reader: ReadableLog, rights: Rights) -> RowPage:
     if isinstance(asked, RowsGet):
         keys = _checked_keys(asked, rights)
-        await catch_up(reader, asked.min_seq)
+        tables = await as_of(reader, asked.min_seq)
         if asked.put_seq is not None:
             row = await _row_put_at(reader, asked.table, asked.put_seq)
             if row is None or row.deleted or row.key not in asked.keys:
                 return RowPage([], reader.last_seq)
             return RowPage([row], reader.last_seq)
-        return await reader.tables.get(asked.table, keys)
+        return await tables.get(asked.table, keys)
     visible = rights.readable_keys(check_table(asked.table), encode_prefix(asked.prefix))
     after = encode_prefix(asked.after or "")
-    await catch_up(reader, asked.min_seq)
-    return await reader.tables.scan(asked.table, visible, after=after, limit=asked.limit)
+    tables = await as_of(reader, asked.min_seq)
+    return await tables.scan(asked.table, visible, after=after, limit=asked.limit)
+
+
+async def as_of(reader: ReadableLog, seq: int) -> ReadableTables:
+    """Returns tables whose reads include message ``seq``. Raises `NoLeader` if this node is too far behind."""
+    if reader.last_seq < seq:
+        ahead = reader.tables.ahead_at(seq)
+        if ahead is not None:
+            return ahead
+    await catch_up(reader, seq)
+    return reader.tables
 
 
 async def _row_put_at(reader: ReadableLog, table: str, seq: int) -> Row | None:

@@ -7,7 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 from lanyinglog.errors import NoLeader, NotLeader
 from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.raft.read_index import Witness
-from lanyinglog.session.leader_seq import LeaderSeq, newest_within
+from lanyinglog.session.leader_seq import LeaderSeq, LeaderWait
 from lanyinglog.wire.replies import NewestReply
 
 pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
@@ -86,11 +86,33 @@ async def test_a_read_moves_from_a_frozen_leader_to_its_successor(node):
     node.frozen.add("a:1")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(elect)
-        assert await newest_within(node.newest, 2) == 1
+        assert await LeaderWait(node.newest).newest_within(2) == 1
     assert node.opened == ["a:1", "b:1"]
 
 
 async def test_without_a_leader_a_read_waits_and_then_names_the_cause(node):
     node.leader_client = None
     with pytest.raises(NoLeader, match="within 2 s: no leader is known"):
-        await newest_within(node.newest, 2)
+        await LeaderWait(node.newest).newest_within(2)
+
+
+async def test_only_one_of_the_reads_that_wait_for_a_leader_repeats_its_question():
+    questions, answers = [], []
+
+    async def ask():
+        questions.append(trio.current_time())
+        await trio.lowlevel.checkpoint()
+        if trio.current_time() < elected_at:
+            raise NotLeader("it follows")
+        return 7
+
+    async def read():
+        answers.append(await wait.newest_within(10))
+
+    wait, began = LeaderWait(ask), trio.current_time()
+    elected_at = began + 5
+    async with trio.open_nursery() as nursery:
+        for _ in range(500):
+            nursery.start_soon(read)
+    assert answers == [7] * 500
+    assert sum(began < at < elected_at for at in questions) < 200

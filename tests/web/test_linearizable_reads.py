@@ -110,7 +110,7 @@ def test_reads_that_wait_for_a_leader_delay_no_other(cluster, monkeypatch) -> No
     def wait_for_arrivals() -> None:
         assert all(arrivals.acquire(timeout=60) for _ in range(8))
 
-    monkeypatch.setattr(reads, "newest_within", never)
+    monkeypatch.setattr("lanyinglog.session.leader_seq.LeaderWait.newest_within", never)
     assert run("others go on", cluster.servers[0], wait_for_arrivals) == [["old"] * 4, "old", 0]
 
 

@@ -75,9 +75,9 @@ class NodeLookups:
         """
         return dict((await self.reply(OperationReply, what, arguments)).answer)
 
-    async def reply(self, expected: type[Reply], what: str, arguments: Mapping[str, Any]) -> Reply:
+    async def reply(self, expected: type[Reply], what: str, arguments: Mapping[str, Any], min_seq: int = 0) -> Reply:
         """Asks the node for ``what``, retries while it is unavailable, and returns its reply, a frame of the
-        ``expected`` type. Errors are as in `ask`.
+        ``expected`` type. The reply also includes message ``min_seq``. Errors are as in `ask`.
         """
         log, eras = self._follower, self._follower.lineage
         for attempt in range(1, ATTEMPTS_MAX + 1):
@@ -85,7 +85,8 @@ class NodeLookups:
             if self._has_ended or log.is_cut_off(trio.current_time()) or log.lineage is not eras:
                 self._slots.release()
                 raise NoLeader(CUT_OFF)
-            lookup = _Lookup(PeerRequest(what, arguments, log.name, eras[-1].id, log.applied, log.last_seq))
+            seq = max(min_seq, log.last_seq)
+            lookup = _Lookup(PeerRequest(what, arguments, log.name, eras[-1].id, log.applied, seq))
             self._unsent.append(lookup)  # it keeps its slot until it is settled, even if this task is cancelled
             self._queued.unpark()
             await lookup.done.wait()
@@ -97,6 +98,8 @@ class NodeLookups:
             if not isinstance(result, LanyingError):
                 raise ProtocolError(f"the node answered {what} with another frame than {expected.NAME}")
             if not isinstance(result, NoLeader | Busy | ShuttingDown) or attempt == ATTEMPTS_MAX:
+                break
+            if min_seq > log.last_seq:  # no node may have it, and each attempt holds a slot that all readers share
                 break
             await trio.sleep(RETRY_S)
         assert isinstance(result, LanyingError)

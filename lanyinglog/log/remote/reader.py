@@ -65,26 +65,34 @@ class FeedStatistics:
 class RemoteTables:
     """The tables of a remote log. Each read goes to a node, and is at least as new as the log's ``last_seq``."""
 
-    def __init__(self, lookups: NodeLookups, *, is_slow: bool = False) -> None:
+    def __init__(self, lookups: NodeLookups, *, is_slow: bool = False, min_seq: int = 0) -> None:
         self._lookups = lookups
         self._is_slow = is_slow
+        self._min_seq = min_seq
 
     @property
     def stored_sizes(self) -> Mapping[str, TableSize]:
         """Always empty, because this process stores no table."""
         return {}
 
+    def ahead_at(self, seq: int) -> RemoteTables | None:
+        """On a slow link, lets the node wait for ``seq``. There the feed of a busy log always lags by seconds."""
+        if not self._is_slow:
+            return None
+        return RemoteTables(self._lookups, is_slow=True, min_seq=seq)
+
     def get_now(self, table: str, keys: Sequence[bytes]) -> RowPage | None:
         return None
 
     async def get(self, table: str, keys: Sequence[bytes]) -> RowPage:
-        return (await self._lookups.reply(RowsReply, "rows_get", {"table": table, "keys": list(keys)})).page
+        arguments = {"table": table, "keys": list(keys)}
+        return (await self._lookups.reply(RowsReply, "rows_get", arguments, self._min_seq)).page
 
     async def scan(self, table: str, keys: KeySet, *, after: bytes, limit: int) -> RowPage:
         arguments = {"table": table, "prefixes": list(keys.prefixes), "after": after, "limit": limit}
         if self._is_slow:
             arguments |= {"limit": min(limit, slow_link.PAGE_ROWS_MAX), "cut_bytes": slow_link.PAGE_BYTES}
-        return (await self._lookups.reply(RowsReply, "rows_scan", arguments)).page
+        return (await self._lookups.reply(RowsReply, "rows_scan", arguments, self._min_seq)).page
 
     async def listing(self, after: str | None = None) -> dict[str, Any]:
         return await self._lookups.ask("tables", after=after)

@@ -53,6 +53,9 @@ class TableReader:
         valid = (row for row in page.rows if _SECONDS.fullmatch(row.value) and not is_own_table(row.key))
         return {row.key: MaxAge(int(row.value), row.seq) for row in valid}
 
+    def ahead_at(self, seq: int) -> None:
+        """Returns None, because a node has only the rows that it has applied."""
+
     def get_now(self, table: str, keys: Sequence[bytes]) -> RowPage | None:
         """The first page of the rows of the sorted ``keys``, read in the event loop. None if they are too many for
         that.
