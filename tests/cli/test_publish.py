@@ -247,6 +247,9 @@ class Stuck:
     def raise_failure(self) -> None:
         pass
 
+    def _close(self) -> None:
+        pass
+
     def flush(self) -> None:
         raise self.failure
 

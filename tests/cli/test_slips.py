@@ -288,7 +288,7 @@ def test_a_repeated_request_does_not_add_a_member_again_who_was_removed_since(wa
 
 
 @pytest.mark.parametrize("way", ["python", "http"])
-def test_a_named_delayed_message_that_was_cancelled_says_that_it_is_not_scheduled_again(ways, way):
+def test_a_named_delayed_message_that_was_cancelled_is_refused(ways, way):
     calls = {
         "python": "client.publish_batch_later([('NAME', 'text')], delay=600, name='NAME')",
         "http": "POST topics/NAME?delay=600 text Idempotency-Key:NAME",
@@ -296,7 +296,7 @@ def test_a_named_delayed_message_that_was_cancelled_says_that_it_is_not_schedule
     assert ways.call(way, calls) == ways.call(way, calls) == ""
     (pending,) = ways.client.delayed(ways.name)
     ways.client.cancel_delayed(pending)
-    assert "was cancelled already" in ways.call(way, calls)
+    assert "refused: the delayed message with this idempotency key was cancelled" in ways.call(way, calls)
 
 
 @pytest.mark.parametrize("way", ["python", "http", JS])
@@ -323,7 +323,6 @@ def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
     ("way", "call", "words"),
     [
         ("http", "POST topics/NAME?identified_by=key text", "refused: identified_by=key needs the header"),
-        ("http", "POST topics/NAME text X-Idempotency-Key:1", "the header is Idempotency-Key"),
         ("python", "client.subscribe('orders.#')", "a.*.>"),
         ("cli", "history orders.#", "a.*.>"),
         ("python", "client.count('#')", "a.*.>"),

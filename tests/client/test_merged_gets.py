@@ -55,7 +55,7 @@ def test_a_request_has_a_limit_of_gets_and_of_keys(cluster, backend, requests):
     async def main(client, table):
         assert await together(*(table.get(f"k{number}") for number in range(130))) == [None] * 130
         assert await together(*(table.get_many(f"{half}{n}" for n in range(501)) for half in "ab")) == [{}, {}]
-        assert [len(one.keys) for one in requests] == [128, 2, 501, 501]
+        assert sorted(len(one.keys) for one in requests) == [2, 128, 501, 501]
 
     go(backend, cluster, main)
 

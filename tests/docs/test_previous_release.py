@@ -1,7 +1,7 @@
 """The previous release's tutorial and examples do with today's product what that release's own tests expect.
 
 So a change can't hide a break by changing an example together with the product. A subject whose files are unchanged
-is not repeated, because today's test of it runs the same programs.
+is not repeated, because today's test of it runs the same programs. Only a step of the changelog may change one.
 """
 
 import os
@@ -11,6 +11,7 @@ import subprocess
 import sys
 
 import pytest
+from compatibility import differences
 from releases import PREVIOUS, ROOT
 from support import tiers
 from support.prerequisites import needs
@@ -18,6 +19,16 @@ from support.prerequisites import needs
 from lanyinglog import __version__
 
 pytestmark = needs("the repository's history")
+STEPS = {
+    "A time to send at needs a zone": ("docs/examples/shop.py", "at=datetime.now()", "at=datetime.now().astimezone()"),
+    "Adding a member without a role": ("tests/docs/test_react.py", 'add("7b", "ben")', 'add("7b", "ben", role="")'),
+    "The fixtures redirect every address": (
+        "tests/docs/test_web_applications.py",
+        "def test_another_address_is_kept",
+        "@pytest.mark.lanyinglog(redirect=False)\ndef test_another_address_is_kept",
+    ),
+}
+"""By the words of a row in the changelog, the file of the release that needs its step, and the old and the new text."""
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +40,15 @@ def release(tmp_path_factory):
     shutil.copy(ROOT / "tests/support/ports.py", directory / "tests/support")
     pom = directory / "docs/examples/spring_boot/pom.xml"
     pom.write_text(pom.read_text().replace(f"<version>{PREVIOUS.name}<", f"<version>{__version__}<"))
+    for name, old, new in STEPS.values():
+        text = (directory / name).read_text()
+        assert old in text, f"{name} needs no such step: after a release, empty STEPS"
+        (directory / name).write_text(text.replace(old, new))
     return directory
+
+
+def test_each_step_is_in_the_changelog():
+    assert not differences.without_step(STEPS, changelog=differences.CHANGELOG.read_text(), release=PREVIOUS.name)
 
 
 def is_unchanged(subject):

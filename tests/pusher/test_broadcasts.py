@@ -569,7 +569,7 @@ results.push((await broadcasts.list()).length, (await broadcasts.lift()).verdict
 const at = new Date(Date.now() + 86_400_000)
 const later = await broadcasts.info(await broadcasts.sendAll("A", { at }))
 results.push(later.audience, Math.round(later.at * 1000) === +at)
-results.push(await broadcasts.sendAll("A", { at: new Date("soon") }).catch((error) => error.code))
+results.push(await broadcasts.sendAll("A", { at: new Date("soon") }).catch((error) => error.name))
 await audiences.add("few", new Map([["anna", 1]]))
 results.push(await audiences.add("few", new Set(["anna", "bob"]), { replace: true }))
 results.push((await client.templates.set("t", { en: { title: "A" } }, { vendor_ids: { oppo: "1" } })).vendor_ids.oppo)
@@ -587,7 +587,7 @@ async def test_the_javascript_client_has_the_same_methods():
         await port.client.table(names.USERS_TABLE).put(names.profile_key("anna"), b"{}")
         arguments = [CLIENT.as_uri(), "ws://{}:{}".format(*port.address), bearer("root", "admin").split()[-1]]
         done = await trio.run_process([NODE, "--input-type=module", "-e", SCRIPT, *arguments], capture_stdout=True)
-        to_all = ["*", True, "bad_request"]
+        to_all = ["*", True, "TypeError"]
         first, slips = [1, 1, "paused", True, 1, "not known yet", 1], [2, "1", "bad_request", True]
         assert json.loads(done.stdout) == [*first, *to_all, *slips, "unknown_audience"]
 

@@ -106,8 +106,8 @@ def conditions_before_deduplication() -> Sequence[Change]:
 def conditions_judge_copies_anew() -> Sequence[Change]:
     apply_batch = StateMachine._apply_batch
 
-    def store_refused(self: StateMachine, index: int, batch: Any, timestamp: int, runs: Any, owner: str) -> Any:
-        result = apply_batch(self, index, batch, timestamp, runs, owner)
+    def store_refused(self: StateMachine, index: int, batch: Any, timestamp: int, runs: Any, *more: Any) -> Any:
+        result = apply_batch(self, index, batch, timestamp, runs, *more)
         return self.store(index, batch[2], timestamp, runs) if _is_refusal(result) else result
 
     return [(StateMachine, "_apply_batch", store_refused)]

@@ -47,8 +47,8 @@ const optionNames: Record<string, string[]> = {}
  * To ignore an option would make a write unconditional, a read stale, or a delayed message due at once.
  */
 export function checkOptions<T>(options: T, known = ""): T {
-  if (options == null) return options
-  if (typeof options !== "object" || Symbol.iterator in options) {
+  if (options === undefined) return options
+  if (typeof options !== "object" || !options || Symbol.iterator in options) {
     if (!known) throw badRequest(`this call has no options, but got ${described(options)}`)
     throw badRequest(`options are an object, such as { ${known.split(" ")[0]}: ... }, not ${described(options)}`)
   }

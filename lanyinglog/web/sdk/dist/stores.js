@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 932d16c1fd57efb2 */
+/* lanyinglog, Apache-2.0, sources 876d9ca5ff3cf3af */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

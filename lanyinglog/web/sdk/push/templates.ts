@@ -41,7 +41,7 @@ export function templates(call: Call): Templates {
   const path = (name: string) => pathOf("templates", name)
   return {
     set: async (name, languages, options = {}) => {
-      const { vendorIds, ...more } = checkOptions(options, "default vendorIds")
+      const { vendorIds, ...more } = checkOptions(options, "default vendorIds vendor_ids")
       return withoutWarnings(await call("PUT", path(name), { vendor_ids: vendorIds, ...more, languages }))
     },
     get: async (name) => call("GET", path(name)),
