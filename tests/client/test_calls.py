@@ -103,13 +103,11 @@ def test_a_thousand_subscribers_who_begin_together_share_a_question(monkeypatch:
                 seqs.append(0)
 
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(ask_newest, 10)
-            await anyio.sleep(0.5)
-            tasks.start_soon(ask_newest, 0.9)  # gives up while it asks for all others
+            tasks.start_soon(ask_newest, 0.9)  # gives up while the others wait for their turn
             await anyio.sleep(0.1)
             for _ in range(1_000):
                 tasks.start_soon(ask_newest, 10)
-        assert seqs == [1, 0, *[3] * 1_000]
+        assert seqs == [0, *[2] * 1_000]
 
     monkeypatch.setattr(calls, "newest_seq", newest_seq)
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

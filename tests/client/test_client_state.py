@@ -113,7 +113,9 @@ async def test_without_a_leader_only_the_calls_that_need_one_fail(nodes, autojum
         await lose_cluster(client, nodes, "no leader")
         with trio.fail_after(0.001), pytest.raises(NotSent, match="knows no leader"):
             await client.publish("t", "x")
-        assert await client.table("rows").get("a") is None
+        with trio.fail_after(0.001), pytest.raises(Unavailable, match="linearizable=False"):
+            await client.table("rows").get("a")
+        assert await client.table("rows").get("a", linearizable=False) is None
 
 
 async def test_history_fails_fast_at_nodes_that_have_no_leader(nodes, autojump_clock):

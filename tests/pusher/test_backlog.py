@@ -17,7 +17,7 @@ def backlog_of(monkeypatch, groups, meters, other_pusher=()):
     async def topics(_):
         return [SimpleNamespace(topic=ProviderQueue.BULK.topic(name)) for name in groups]
 
-    async def scan(_):
+    async def scan(_, linearizable):
         for meter in other_pusher:
             yield SimpleNamespace(value=meter.report.encode())
 

@@ -113,8 +113,8 @@ async def test_callers_share_a_newest_only_if_they_asked_before_it_left(autojump
         log, leader = await remote_log(cluster), cluster.logs.leader.service.proposer
         asked, may_answer, answers, newest_seq = [], trio.Event(), [], leader.newest_seq
 
-        async def slow_newest_seq():
-            asked.append(seq := await newest_seq())
+        async def slow_newest_seq(witness):
+            asked.append(seq := await newest_seq(witness))
             await may_answer.wait()
             return seq
 
