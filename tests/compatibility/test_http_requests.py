@@ -6,6 +6,7 @@ import re
 import socket
 import subprocess
 import sys
+import zlib
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 from itertools import pairwise, takewhile
@@ -72,6 +73,8 @@ FACTS = re.compile(rb'HTTP/1.1 [2-5]\d\d|connection: close|"(?:error|outcome|ack
 def draw_request(rng, token):
     line, text = rng.choice(CALLS)
     headers, body = ["Host: h", f"Authorization: Bearer {token}", *rng.sample(HEADERS, rng.randrange(3))], text.encode()
+    content = zlib.crc32(repr((line, text, any("ndjson" in one for one in headers))).encode())
+    headers = [re.sub("^Idempotency-Key: .+", rf"\g<0>-{content}", one) for one in headers]  # a key takes one batch
     if "batch=" in line:
         headers.append("Idempotency-Key: 1")
     form = rng.choice(["plain"] * 12 + ["gzip", "chunked", "chunked with a length"]) if body else "plain"
