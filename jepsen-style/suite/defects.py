@@ -263,7 +263,7 @@ def _reads_join_a_question() -> Sequence[Change]:
 
 
 def _edge_keeps_an_answer() -> Sequence[Change]:
-    from lanyinglog.log.remote.proposer import RemoteProposer
+    from lanyinglog.remote.proposer import RemoteProposer
 
     ask = RemoteProposer.newest_seq
     kept: dict[RemoteProposer, tuple[int, float]] = {}
@@ -355,7 +355,7 @@ def _log_restarts_empty() -> Sequence[Change]:
 
 
 def _edge_swaps_replies() -> Sequence[Change]:
-    from lanyinglog.log.remote.forward_queue import ForwardQueue
+    from lanyinglog.remote.forward_queue import ForwardQueue
     from lanyinglog.wire.replies import Acked
 
     replied = ForwardQueue.replied

@@ -18,11 +18,11 @@ import trio
 
 from lanyinglog.errors import Forbidden, LanyingError, NoLeader, OutcomeUnknown
 from lanyinglog.format.batch import decode_run, encode_batch, encode_in_parts
-from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.mqtt.protocol import packets as mqtt
 from lanyinglog.mqtt.protocol.codec import PacketDecoder, encode_packet
 from lanyinglog.net.address import Address
 from lanyinglog.net.sockets import ENDS
+from lanyinglog.remote.node_link import NodeLink
 from lanyinglog.wire.replies import Acked, Error, Push, Subscribed
 from lanyinglog.wire.requests import Hello, Origin, Publish, Start, Subscribe
 from suite.client_session import Session

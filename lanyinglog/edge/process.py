@@ -24,9 +24,6 @@ from lanyinglog.edge.ports import Sockets, listen
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.errors import BadToken, ConfigError, LanyingError
 from lanyinglog.gateway.server import serve_web
-from lanyinglog.log.remote.log import RemoteLog
-from lanyinglog.log.remote.node_link import PeerCredentials
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.mqtt.server.listener import MqttListener
 from lanyinglog.net.inline_poll import InlinePoller
 from lanyinglog.net.loop_budget import LoopBudget
@@ -36,6 +33,9 @@ from lanyinglog.process import gc_tuning
 from lanyinglog.process.lifetime import run_until_signal
 from lanyinglog.process.listeners import mqtt_tls, warn_not_renewed
 from lanyinglog.process.watchdog import Watchdog, overload_probe
+from lanyinglog.remote.log import RemoteLog
+from lanyinglog.remote.node_link import PeerCredentials
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.session.context import RemoteContext
 from lanyinglog.session.listener import serve_context
 from lanyinglog.session.other_logs import serve_other_logs

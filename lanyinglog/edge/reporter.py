@@ -15,8 +15,8 @@ import trio
 
 from lanyinglog.edge.monitor import EdgeMonitor
 from lanyinglog.errors import LanyingError, ProtocolError
-from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials, keep_connected
 from lanyinglog.net.address import Address
+from lanyinglog.remote.node_link import NodeLink, PeerCredentials, keep_connected
 from lanyinglog.wire.monitoring import REPORT_S
 from lanyinglog.wire.operations import operation
 from lanyinglog.wire.replies import OperationReply

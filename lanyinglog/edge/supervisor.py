@@ -26,10 +26,10 @@ from lanyinglog.edge.process import credentials_of, log_ready, wait_for_feed
 from lanyinglog.edge.settings import EdgeConfig
 from lanyinglog.edge.worker import Assignment
 from lanyinglog.errors import ConfigError, Unavailable
-from lanyinglog.log.remote.reader import RemoteReader
-from lanyinglog.log.remote.relay import FeedRelay
 from lanyinglog.process.child import ChildProcess
 from lanyinglog.process.child_calls import ChildChannel
+from lanyinglog.remote.reader import RemoteReader
+from lanyinglog.remote.relay import FeedRelay
 from lanyinglog.tasks.backoff import Backoff
 from lanyinglog.tasks.racing import race
 

@@ -15,9 +15,9 @@ import trio
 
 from lanyinglog.edge.process import EdgeProcess, run_until_stopped
 from lanyinglog.edge.settings import EdgeConfig
-from lanyinglog.log.remote.relay import is_abstract
 from lanyinglog.process.child_calls import answer_parent
 from lanyinglog.process.log_output import configure_logging
+from lanyinglog.remote.relay import is_abstract
 
 
 class Assignment(NamedTuple):

@@ -35,9 +35,9 @@ async def serve_other_logs(
 
     async def serve(route: LogRoute, *, task_status: trio.TaskStatus[ServerContext]) -> None:
         # A cluster with one log never imports these.
-        from lanyinglog.log.remote.log import RemoteLog
-        from lanyinglog.log.remote.node_link import PeerCredentials
-        from lanyinglog.log.remote.reader import RemoteReader
+        from lanyinglog.remote.log import RemoteLog
+        from lanyinglog.remote.node_link import PeerCredentials
+        from lanyinglog.remote.reader import RemoteReader
 
         credentials = PeerCredentials(secret, tls, main.node, main.has_slow_link)
         ring_bytes_max = min(RING_BYTES_MAX, main.limits.hot_cache_bytes_max)

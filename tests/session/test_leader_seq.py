@@ -5,8 +5,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from lanyinglog.errors import NoLeader, NotLeader
-from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.raft.read_index import Witness
+from lanyinglog.remote.node_link import NodeLink
 from lanyinglog.session.leader_seq import LeaderSeq, LeaderWait
 from lanyinglog.wire.replies import NewestReply
 

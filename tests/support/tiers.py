@@ -56,7 +56,7 @@ _PATHS = {
         "groups/test_failing_jobs.py",
         "groups/test_generated_workloads.py",
         "groups/test_job_order.py",
-        "log/remote/test_feed.py",
+        "remote/test_feed.py",
         "log/test_retention.py",
         "log/test_row_expiry.py",
         "log/test_state_checksum.py",

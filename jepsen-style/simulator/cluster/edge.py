@@ -20,14 +20,14 @@ import trio.testing
 
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
 from lanyinglog.limits import Limits
-from lanyinglog.log.remote import feed_client
-from lanyinglog.log.remote import relay as relay_module
-from lanyinglog.log.remote.log import RemoteLog
-from lanyinglog.log.remote.node_link import PeerCredentials
-from lanyinglog.log.remote.reader import RemoteReader
-from lanyinglog.log.remote.relay import FeedRelay
 from lanyinglog.net import dialler
 from lanyinglog.net.address import CLIENT_PORT, Address
+from lanyinglog.remote import feed_client
+from lanyinglog.remote import relay as relay_module
+from lanyinglog.remote.log import RemoteLog
+from lanyinglog.remote.node_link import PeerCredentials
+from lanyinglog.remote.reader import RemoteReader
+from lanyinglog.remote.relay import FeedRelay
 from lanyinglog.session.context import RemoteContext
 from lanyinglog.session.requests import serve_session
 from lanyinglog.wire.replies import Push, Welcome

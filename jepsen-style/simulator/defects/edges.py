@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from lanyinglog.errors import NotLeader
-from lanyinglog.log.remote import feed_encoder, follower
-from lanyinglog.log.remote.follower import FeedFollower
-from lanyinglog.log.remote.forward_queue import ForwardQueue
-from lanyinglog.log.remote.proposer import RemoteProposer
-from lanyinglog.log.remote.source import ACCESS, PURGES, continues_state
+from lanyinglog.remote import feed_encoder, follower
+from lanyinglog.remote.follower import FeedFollower
+from lanyinglog.remote.forward_queue import ForwardQueue
+from lanyinglog.remote.proposer import RemoteProposer
+from lanyinglog.remote.source import ACCESS, PURGES, continues_state
 from lanyinglog.wire.feed import FeedRows, FeedState
 from simulator.defects import Change, defect
 

@@ -22,9 +22,6 @@ from lanyinglog.errors import BadRequest, Busy, ConfigError, LanyingError
 from lanyinglog.format.routes import MAIN, NO_ROUTES, LogRoute, Routes
 from lanyinglog.log.admin import LogAdmin
 from lanyinglog.log.driver import Driver
-from lanyinglog.log.remote.log import RemoteLog
-from lanyinglog.log.remote.node_link import PeerCredentials
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.machine.members import Members
 from lanyinglog.machine.tokens.access import Access
 from lanyinglog.machine.tokens.key import Key
@@ -35,6 +32,9 @@ from lanyinglog.node.logs.assignment import LogAssignment
 from lanyinglog.node.settings import NodeConfig
 from lanyinglog.process.child_calls import answer_parent
 from lanyinglog.process.log_output import configure_logging
+from lanyinglog.remote.log import RemoteLog
+from lanyinglog.remote.node_link import PeerCredentials
+from lanyinglog.remote.reader import RemoteReader
 
 LEADER_CHECK_S = 0.25
 KEYS_WAIT_S = 1.0

@@ -27,7 +27,7 @@ from lanyinglog.wire.replies import ITEM_HEAD_BYTES, Error, OperationReply, Push
 from lanyinglog.wire.tables import RowsReply
 
 if TYPE_CHECKING:
-    from lanyinglog.log.remote.feed_sender import FeedSender
+    from lanyinglog.remote.feed_sender import FeedSender
 
 CATCH_UP_S_MAX = 1.0
 CATCH_UP_CHECK_S = 0.005
@@ -154,7 +154,7 @@ class PeerSession:
             if self._sender is not None:  # otherwise the feed ended while the ping was in flight
                 self._sender.ping(message.sent_us)
         elif isinstance(message, Follow):
-            from lanyinglog.log.remote.feed_sender import FeedSender  # most nodes have no peers
+            from lanyinglog.remote.feed_sender import FeedSender  # most nodes have no peers
 
             if self._sender is not None:
                 raise BadRequest("a connection has at most one feed")

@@ -21,9 +21,9 @@ import trio
 from lanyinglog.access.rights import ANYONE, SIGNED, Rights
 from lanyinglog.errors import Busy, LanyingError, NoLeader
 from lanyinglog.format.key_fields import TABLE_RIGHTS
-from lanyinglog.log.remote.forward_queue import without_hint
-from lanyinglog.log.remote.leader_link import SILENCE_S
-from lanyinglog.log.remote.node_link import NodeLink
+from lanyinglog.remote.forward_queue import without_hint
+from lanyinglog.remote.leader_link import SILENCE_S
+from lanyinglog.remote.node_link import NodeLink
 from lanyinglog.session.registry import ClientInfo
 from lanyinglog.session.send_queue import SendQueue
 from lanyinglog.tasks.racing import race

@@ -11,8 +11,8 @@ import trio
 
 from lanyinglog.errors import LanyingError, NoLeader
 from lanyinglog.log.interfaces import ReadableLog
-from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials, Silence, keep_connected
 from lanyinglog.net.address import parse_address
+from lanyinglog.remote.node_link import NodeLink, PeerCredentials, Silence, keep_connected
 from lanyinglog.session.presence.lists import PresenceLists
 from lanyinglog.session.presence.local_users import LocalUsers
 from lanyinglog.session.presence.relay import HEARTBEAT_TICKS, SILENT_TICKS, TICK_S

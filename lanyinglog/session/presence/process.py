@@ -36,7 +36,7 @@ class ProcessPresence:
         """Links this process to the relay once it has had a user or a watcher. Runs until cancelled."""
         await self._is_used.wait()
         # A node without tokens never imports these.
-        from lanyinglog.log.remote.node_link import PeerCredentials
+        from lanyinglog.remote.node_link import PeerCredentials
         from lanyinglog.session.presence.link import PresenceLink
 
         credentials = PeerCredentials(secret, tls, name + LINK_SUFFIX, is_slow)

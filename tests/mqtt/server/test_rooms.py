@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import pytest_trio
 import trio
-from log.remote import fed_cluster
+from remote import fed_cluster
 from support.mqtt.edge_cluster import Cluster
 from support.mqtt.school import KEY, School, added, school_at
 from support.mqtt.several_logs import logs  # noqa: F401

@@ -6,18 +6,18 @@ from functools import partial
 
 import trio
 import trio.testing
-from log.remote.fed_cluster import CLUSTER, SECRET, FedCluster
+from remote.fed_cluster import CLUSTER, SECRET, FedCluster
 
 from lanyinglog.access.authenticator import Authenticator
 from lanyinglog.limits import Limits
-from lanyinglog.log.remote.log import RemoteLog
-from lanyinglog.log.remote.node_link import PeerCredentials
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.mqtt.protocol.packets import (
     V5,
 )
 from lanyinglog.mqtt.server.server import MqttServer
 from lanyinglog.net.address import Address
+from lanyinglog.remote.log import RemoteLog
+from lanyinglog.remote.node_link import PeerCredentials
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.session.context import RemoteContext
 from lanyinglog.session.registry import ClientInfo
 from support.mqtt_client import PacketClient

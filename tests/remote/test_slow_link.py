@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
-from log.remote.fed_cluster import fed_cluster, read_all, seqs_in
+from remote.fed_cluster import fed_cluster, read_all, seqs_in
 from support.encoded_runs import encode_columns
 
 from lanyinglog.access.rights import ALL

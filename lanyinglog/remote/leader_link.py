@@ -14,11 +14,11 @@ import trio
 from lanyinglog.client.timing import Timing
 from lanyinglog.errors import LanyingError, NoLeader, NotLeader
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
-from lanyinglog.log.remote.forward_queue import UNCONNECTED_S_MAX, ForwardQueue, OnOutcome
-from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.net.address import parse_address
+from lanyinglog.remote.forward_queue import UNCONNECTED_S_MAX, ForwardQueue, OnOutcome
+from lanyinglog.remote.node_link import NodeLink, Silence, keep_connected
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.tasks.racing import race
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error, StatusReply

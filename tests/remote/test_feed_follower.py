@@ -11,10 +11,10 @@ from lanyinglog.errors import NoLeader, ProtocolError, UnsupportedVersion
 from lanyinglog.format import codec
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.results import Item
-from lanyinglog.log.remote.feed_encoder import FeedEncoder
-from lanyinglog.log.remote.follower import RESUME_S_MAX, FeedFollower
-from lanyinglog.log.remote.run_columns import in_columns
-from lanyinglog.log.remote.source import ACCESS, GROUPS, PURGES
+from lanyinglog.remote.feed_encoder import FeedEncoder
+from lanyinglog.remote.follower import RESUME_S_MAX, FeedFollower
+from lanyinglog.remote.run_columns import in_columns
+from lanyinglog.remote.source import ACCESS, GROUPS, PURGES
 from lanyinglog.wire.codec import from_frame
 from lanyinglog.wire.feed import FeedRows, FeedState, Follow
 from lanyinglog.wire.frames import FrameDecoder

@@ -7,17 +7,17 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from log.remote.fed_cluster import CLUSTER, fed_cluster, read_all
+from remote.fed_cluster import CLUSTER, fed_cluster, read_all
 
 from lanyinglog.access import tokens
 from lanyinglog.access.authenticator import Authenticator, WhenCutOff
 from lanyinglog.errors import BadRequest, BadToken, Busy, NoLeader
 from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.tables import ALL_KEYS, KeySet
-from lanyinglog.log.remote import feed_encoder
 from lanyinglog.machine import recent_changes
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import encode_change
+from lanyinglog.remote import feed_encoder
 
 pytestmark = pytest.mark.trio
 PRIVATE, PUBLIC = tokens.new_key()

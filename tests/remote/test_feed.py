@@ -6,17 +6,17 @@ import random
 
 import pytest
 import trio
-from log.remote.fed_cluster import fed_cluster, read_all, subscribe
+from remote.fed_cluster import fed_cluster, read_all, subscribe
 from support.work_count import counting_lines
 
 from lanyinglog.access.rights import ALL
 from lanyinglog.errors import BadToken, Forbidden, NoLeader, Trimmed
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import Notifier
-from lanyinglog.log.remote import feed_encoder
-from lanyinglog.log.remote.feed_sender import PAUSE_S
-from lanyinglog.log.remote.node_link import NodeLink
 from lanyinglog.net.address import Address
+from lanyinglog.remote import feed_encoder
+from lanyinglog.remote.feed_sender import PAUSE_S
+from lanyinglog.remote.node_link import NodeLink
 from lanyinglog.session import history
 from lanyinglog.wire.feed import Follow, PeerRequest
 from lanyinglog.wire.history import CountRequest, HistoryRequest

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from lanyinglog.errors import Busy, NotLeader, Outcome, OutcomeUnknown, WrongLog
-from lanyinglog.log.remote.forward_queue import UNCONNECTED_S_MAX, WAIT_S_MAX, ForwardQueue
+from lanyinglog.remote.forward_queue import UNCONNECTED_S_MAX, WAIT_S_MAX, ForwardQueue
 from lanyinglog.wire.replies import Acked, Error
 from lanyinglog.wire.requests import Publish
 

@@ -24,11 +24,11 @@ import trio
 
 from lanyinglog.errors import BadToken, ConfigError, LanyingError, NoLeader
 from lanyinglog.format.routes import MAIN
-from lanyinglog.log.remote.follower import FeedFollower
-from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
-from lanyinglog.log.remote.standby_links import Dial, StandbyLinks
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address, parse_address
+from lanyinglog.remote.follower import FeedFollower
+from lanyinglog.remote.node_link import NodeLink, Silence, keep_connected
+from lanyinglog.remote.standby_links import Dial, StandbyLinks
 from lanyinglog.tasks.backoff import Backoff
 from lanyinglog.wire.replies import Error
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 import trio
-from log.remote.fed_cluster import FedCluster, fed_cluster
+from remote.fed_cluster import FedCluster, fed_cluster
 
 from lanyinglog.gateway.storing.own_writes import OwnWrites
 from lanyinglog.log.reader import LogReader
-from lanyinglog.log.remote.reader import RemoteReader
-from lanyinglog.log.remote.standby_links import CHECK_S
+from lanyinglog.remote.reader import RemoteReader
+from lanyinglog.remote.standby_links import CHECK_S
 
 pytestmark = pytest.mark.trio
 CROWDED_HANDSHAKE_S = 2.5

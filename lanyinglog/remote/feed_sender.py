@@ -9,9 +9,9 @@ import trio
 
 from lanyinglog.errors import LanyingError, Trimmed, Unavailable
 from lanyinglog.format.results import Page
-from lanyinglog.log.remote.feed_encoder import FeedEncoder
-from lanyinglog.log.remote.source import FeedSource
 from lanyinglog.net import slow_link
+from lanyinglog.remote.feed_encoder import FeedEncoder
+from lanyinglog.remote.source import FeedSource
 from lanyinglog.wire.feed import FeedRuns, Follow
 from lanyinglog.wire.replies import ITEM_HEAD_BYTES
 

@@ -20,11 +20,11 @@ from lanyinglog.log.mqtt.edge_link import EdgeLink
 from lanyinglog.log.mqtt.link import Done
 from lanyinglog.log.mqtt.log import CUT_OFF_TIMEOUTS, SessionLog
 from lanyinglog.log.mqtt.reports import decode_report, encode_forward
-from lanyinglog.log.remote.node_link import NodeLink, keep_connected
-from lanyinglog.log.remote.proposer import RemoteProposer
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log_throttle import LogLimiter
 from lanyinglog.net.address import parse_address
+from lanyinglog.remote.node_link import NodeLink, keep_connected
+from lanyinglog.remote.proposer import RemoteProposer
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.tasks.racing import race
 from lanyinglog.tasks.shared_call import SharedCall
 from lanyinglog.wire.mqtt import MqttResults, MqttUpdates, PartJoiner, parts_of

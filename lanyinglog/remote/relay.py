@@ -20,11 +20,11 @@ import trio
 
 from lanyinglog.errors import LanyingError, NoLeader, ProtocolError, UnknownLog
 from lanyinglog.format.routes import MAIN
-from lanyinglog.log.remote.feed_sender import FeedSender
-from lanyinglog.log.remote.node_link import OPEN_S_MAX, PeerCredentials, first_of
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.net.address import Address
 from lanyinglog.net.sockets import ENDS
+from lanyinglog.remote.feed_sender import FeedSender
+from lanyinglog.remote.node_link import OPEN_S_MAX, PeerCredentials, first_of
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.wire.connection import Connection, ConnectionRole, Received
 from lanyinglog.wire.feed import FeedPing, Follow
 from lanyinglog.wire.replies import ConnectionLimits, Error, Welcome

@@ -16,10 +16,10 @@ from typing import Any, NoReturn, TypeVar
 import trio
 
 from lanyinglog.errors import Busy, LanyingError, NoLeader, ProtocolError, ShuttingDown
-from lanyinglog.log.remote.follower import FeedFollower
-from lanyinglog.log.remote.node_link import NodeLink, Silence, keep_connected
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address
+from lanyinglog.remote.follower import FeedFollower
+from lanyinglog.remote.node_link import NodeLink, Silence, keep_connected
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.feed import PeerRequest
 from lanyinglog.wire.replies import Error, OperationReply

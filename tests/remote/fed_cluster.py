@@ -19,10 +19,10 @@ from lanyinglog.format.batch import decode_run, encode_batch, parse_batch
 from lanyinglog.limits import Limits
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import Notifier
-from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.net.address import Address
 from lanyinglog.raft.election import ElectionTiming
+from lanyinglog.remote.node_link import NodeLink, PeerCredentials
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.session.context import StoredContext
 from lanyinglog.session.requests import serve_session
 

@@ -10,9 +10,9 @@ from bisect import bisect_right
 
 from lanyinglog.errors import BadBatch, ProtocolError
 from lanyinglog.format.batch import check_run
-from lanyinglog.log.remote.run_columns import RunColumns, RunsByTopic, in_columns
 from lanyinglog.log.tail import Tail
 from lanyinglog.machine.state_machine import Applied
+from lanyinglog.remote.run_columns import RunColumns, RunsByTopic, in_columns
 from lanyinglog.store.types import Entry, EntryRecord
 from lanyinglog.wire.feed import FeedRuns
 from lanyinglog.wire.replies import Push

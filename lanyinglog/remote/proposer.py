@@ -22,15 +22,15 @@ from lanyinglog.format.batch import BatchView
 from lanyinglog.format.results import Stored
 from lanyinglog.limits import Limits
 from lanyinglog.log.batcher import OnSettled, Ticket, notify
-from lanyinglog.log.remote.conditional_batches import ConditionalBatches
-from lanyinglog.log.remote.forward_queue import ForwardQueue
-from lanyinglog.log.remote.leader_link import LeaderLink, connect_to_leader
-from lanyinglog.log.remote.node_link import NodeLink
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.tokens.revocations import Upkeep
 from lanyinglog.machine.tokens.revocation import Admission
 from lanyinglog.net import slow_link
 from lanyinglog.raft.read_index import Witness
+from lanyinglog.remote.conditional_batches import ConditionalBatches
+from lanyinglog.remote.forward_queue import ForwardQueue
+from lanyinglog.remote.leader_link import LeaderLink, connect_to_leader
+from lanyinglog.remote.node_link import NodeLink
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.weak import weakly
 from lanyinglog.wire.audit import request_for_caller
 from lanyinglog.wire.base import WireMessage

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
-from log.remote.fed_cluster import fed_cluster
+from remote.fed_cluster import fed_cluster
 from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import BadRequest, Busy, NotLeader, OutcomeUnknown, ShuttingDown
@@ -13,7 +13,7 @@ from lanyinglog.format.conditions import Condition, encode_conditions
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.owners import token_owner
 from lanyinglog.limits import Limits
-from lanyinglog.log.remote.log import RemoteLog
+from lanyinglog.remote.log import RemoteLog
 
 pytestmark = pytest.mark.trio
 

@@ -23,11 +23,11 @@ from lanyinglog.format.levels import LEVEL_FLOOR
 from lanyinglog.format.results import Page
 from lanyinglog.format.routes import Routes
 from lanyinglog.log.page import BoundedPage
-from lanyinglog.log.remote.run_columns import in_columns
-from lanyinglog.log.remote.source import ACCESS, GROUPS, PURGES, FeedSource, continues_state
 from lanyinglog.log.status import ClusterView
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.tokens.access import LOGIN_ROW
+from lanyinglog.remote.run_columns import in_columns
+from lanyinglog.remote.source import ACCESS, GROUPS, PURGES, FeedSource, continues_state
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.feed import PAGE_BYTES_MAX, FeedRow, FeedRows, FeedRuns, FeedState, Follow
 from lanyinglog.wire.fields import SEQ_MAX

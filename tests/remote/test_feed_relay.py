@@ -10,18 +10,18 @@ from pathlib import Path
 
 import pytest
 import trio
-from log.remote.fed_cluster import SECRET, fed_cluster, read_all, seqs_in
+from remote.fed_cluster import SECRET, fed_cluster, read_all, seqs_in
 from support.prerequisites import needs
 
 from lanyinglog.edge import supervisor
 from lanyinglog.errors import NoLeader, UnknownLog
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import Notifier
-from lanyinglog.log.remote import run_columns
-from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
-from lanyinglog.log.remote.reader import RemoteReader
-from lanyinglog.log.remote.relay import FeedRelay
 from lanyinglog.net.address import Address
+from lanyinglog.remote import run_columns
+from lanyinglog.remote.node_link import NodeLink, PeerCredentials
+from lanyinglog.remote.reader import RemoteReader
+from lanyinglog.remote.relay import FeedRelay
 from lanyinglog.wire.feed import FeedRuns, Follow
 from lanyinglog.wire.replies import Push
 

@@ -24,12 +24,6 @@ from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.format.tables import KeySet, RowPage
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder
-from lanyinglog.log.remote.feed_client import FeedClient, address_in
-from lanyinglog.log.remote.follower import FeedFollower, RemoteGroup
-from lanyinglog.log.remote.lookups import CUT_OFF, NodeLookups
-from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
-from lanyinglog.log.remote.ring import RING_BYTES_MAX
-from lanyinglog.log.remote.standby_links import Dial
 from lanyinglog.log.status import ClusterView, NodeStatus
 from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.recent_changes import RecentChanges
@@ -37,6 +31,12 @@ from lanyinglog.machine.tokens.access import Access
 from lanyinglog.net import slow_link
 from lanyinglog.net.address import Address
 from lanyinglog.raft.status import PeerStatus, ReplicaStatus
+from lanyinglog.remote.feed_client import FeedClient, address_in
+from lanyinglog.remote.follower import FeedFollower, RemoteGroup
+from lanyinglog.remote.lookups import CUT_OFF, NodeLookups
+from lanyinglog.remote.node_link import NodeLink, PeerCredentials
+from lanyinglog.remote.ring import RING_BYTES_MAX
+from lanyinglog.remote.standby_links import Dial
 from lanyinglog.store.table_rows import TableSize
 from lanyinglog.weak import weakly
 from lanyinglog.wire.feed import PAGE_BYTES_MAX, PEER_STEPS_MAX, FeedRuns

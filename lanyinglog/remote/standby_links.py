@@ -15,8 +15,8 @@ from pathlib import Path
 import trio
 
 from lanyinglog.errors import LanyingError
-from lanyinglog.log.remote.node_link import OPEN_S_MAX, NodeLink
 from lanyinglog.net.address import Address
+from lanyinglog.remote.node_link import OPEN_S_MAX, NodeLink
 from lanyinglog.wire.requests import Ping
 
 CHECK_S = 2.0

@@ -12,9 +12,9 @@ from support.encoded_runs import encode_columns
 
 from lanyinglog.format.results import Item
 from lanyinglog.log.page import BoundedPage, PageBuilder
-from lanyinglog.log.remote.ring import Ring
-from lanyinglog.log.remote.run_columns import in_columns
 from lanyinglog.machine.purge import Purged
+from lanyinglog.remote.ring import Ring
+from lanyinglog.remote.run_columns import in_columns
 from lanyinglog.wire.replies import Push
 
 RUNS = st.lists(st.tuples(st.sampled_from(["a", "b.c", "房间", "$push.x"]), st.integers(1, 3)), min_size=1, max_size=5)

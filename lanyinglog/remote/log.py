@@ -12,9 +12,9 @@ from typing import Any
 import trio
 
 from lanyinglog.limits import Limits
-from lanyinglog.log.remote.proposer import RemoteProposer
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.log.status import NodeStatus
+from lanyinglog.remote.proposer import RemoteProposer
+from lanyinglog.remote.reader import RemoteReader
 
 
 class RemoteLog:

@@ -23,8 +23,6 @@ from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
 from lanyinglog.log.cluster_clock import WallTime
-from lanyinglog.log.remote.ring import RING_BYTES_MAX, Ring
-from lanyinglog.log.remote.source import ACCESS, GROUPS, PURGES, continues_state
 from lanyinglog.log.status import ClusterView
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Group, settings_of
@@ -32,6 +30,8 @@ from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.tokens.access import Access
 from lanyinglog.net import slow_link
+from lanyinglog.remote.ring import RING_BYTES_MAX, Ring
+from lanyinglog.remote.source import ACCESS, GROUPS, PURGES, continues_state
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.feed import FeedPing, FeedRow, FeedRows, FeedRuns, FeedState, Follow
 from lanyinglog.wire.replies import Error, Push

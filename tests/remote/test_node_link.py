@@ -13,9 +13,9 @@ from support.memory_service import MemoryLogService
 from lanyinglog.access.certificates import MARK
 from lanyinglog.errors import BadToken, NoLeader, UnknownLog
 from lanyinglog.limits import Limits
-from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials
 from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import Tls
+from lanyinglog.remote.node_link import NodeLink, PeerCredentials
 from lanyinglog.session.listener import serve_clients
 from lanyinglog.wire.requests import OperationRequest
 
@@ -44,7 +44,7 @@ async def node_with(tls, secret: bytes | None):
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr("lanyinglog.log.remote.node_link.OPEN_S_MAX", 60)
+    monkeypatch.setattr("lanyinglog.remote.node_link.OPEN_S_MAX", 60)
 
 
 @pytest.mark.parametrize(

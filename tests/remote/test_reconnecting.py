@@ -7,16 +7,16 @@ from functools import partial
 
 import pytest
 import trio
-from log.remote.fed_cluster import SECRET, FedCluster, fed_cluster
+from remote.fed_cluster import SECRET, FedCluster, fed_cluster
 
 from lanyinglog.errors import BadRequest, LanyingError, NoLeader, OutcomeUnknown
-from lanyinglog.log.remote import lookups
-from lanyinglog.log.remote.feed_client import FeedClient
-from lanyinglog.log.remote.forward_queue import ForwardQueue
-from lanyinglog.log.remote.leader_link import LeaderLink
-from lanyinglog.log.remote.node_link import NodeLink, PeerCredentials, Silence, keep_connected
-from lanyinglog.log.remote.reader import RemoteReader
 from lanyinglog.net.address import Address
+from lanyinglog.remote import lookups
+from lanyinglog.remote.feed_client import FeedClient
+from lanyinglog.remote.forward_queue import ForwardQueue
+from lanyinglog.remote.leader_link import LeaderLink
+from lanyinglog.remote.node_link import NodeLink, PeerCredentials, Silence, keep_connected
+from lanyinglog.remote.reader import RemoteReader
 from lanyinglog.wire.frames import REQUEST_MAX
 from lanyinglog.wire.replies import StatusReply
 from lanyinglog.wire.requests import OperationRequest, Ping, Status
