@@ -7,7 +7,6 @@ Some defects are the simulator's (`_simulated`), and the others are our own.
 
 from __future__ import annotations
 
-import dataclasses
 import importlib
 import itertools
 import sys
@@ -19,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import trio
+from msgspec import structs
 from simulator.patch_crashes import INTERFACE_ERRORS, CrashWatcher
 
 Change = tuple[object, str, object]
@@ -179,7 +179,7 @@ def _clock_in_apply() -> Sequence[Change]:
 
     def by_clock(command: bytes) -> Any:
         entry = parse(command)
-        return dataclasses.replace(entry, timestamp=max(entry.timestamp, time.time_ns())) if entry.commands else entry
+        return structs.replace(entry, timestamp=max(entry.timestamp, time.time_ns())) if entry.commands else entry
 
     return [(state_machine, "parse_entry", by_clock)]
 
@@ -194,7 +194,7 @@ def _applies_batches_in_another_order() -> Sequence[Change]:
     def reversed_at_first(command: bytes) -> Any:
         entry = parse(command)
         left[0] -= 1
-        return dataclasses.replace(entry, commands=tuple(reversed(entry.commands))) if left[0] > 0 else entry
+        return structs.replace(entry, commands=tuple(reversed(entry.commands))) if left[0] > 0 else entry
 
     return [(state_machine, "parse_entry", reversed_at_first)]
 
@@ -239,7 +239,7 @@ def _resumes_one_late() -> Sequence[Change]:
     init = Cursor.__init__
 
     def skip(self: Any, filters: Any, start: Any, **named: Any) -> None:
-        later = dataclasses.replace(start, value=start.value + 1) if start.value > 1 else start
+        later = structs.replace(start, value=start.value + 1) if start.value > 1 else start
         init(self, filters, later, **named)
 
     return [(Cursor, "__init__", skip)]

@@ -5,9 +5,10 @@ from __future__ import annotations
 import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
+
+from msgspec import structs
 
 from lanyinglog.client.fate import fate_of_seq, job_page, newest_fates
 from lanyinglog.client.groups import BackoffSchedule, group_options, seek_target
@@ -49,7 +50,7 @@ class AdministrationCalls(ABC):
         await self._require_open()
         named = getattr(request, "log", None)
         if named is not None and self._log not in (None, named):
-            request = replace(request, log=self._log)  # type: ignore[type-var]  # each message is a dataclass
+            request = structs.replace(request, log=self._log)  # type: ignore[type-var]  # each message is a dataclass
         return await calls.ask_leader(
             self._logs.servers(self._log or named or MAIN), request, expected, timeout=timeout
         )

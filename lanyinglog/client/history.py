@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from anyio.abc import TaskGroup
+from msgspec import structs
 
 from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import check_filters
@@ -51,7 +52,7 @@ class _HistoryReader(PipelinedReads[HistoryRequest | CountRequest, HistoryPage |
         if isinstance(asked, CountRequest):
             return asked
         self._asks_small = conn.link.wants_small_frames
-        return replace(asked, bytes=2 * FRAME_BYTES) if self._asks_small else asked
+        return structs.replace(asked, bytes=2 * FRAME_BYTES) if self._asks_small else asked
 
     def _expects_large(self, asked: HistoryRequest | CountRequest) -> bool:
         return isinstance(asked, HistoryRequest) and not self._asks_small
@@ -98,7 +99,7 @@ class HistoryReads:
         [(seq, _), *_] = parse_positions("1" if position is None else position).values()
 
         async def read(routes: Routes) -> HistoryPage:
-            in_log = replace(asked, log=log or only_log(routes, asked.filters), bound=log is not None)
+            in_log = structs.replace(asked, log=log or only_log(routes, asked.filters), bound=log is not None)
             page = await self._reader(in_log.log).read(in_log, timeout)
             assert isinstance(page, HistoryPage)
             return page

@@ -9,14 +9,13 @@ from __future__ import annotations
 import json
 import secrets
 
-from lanyinglog.fixed import fixed
+import msgspec
 
 _MARK = secrets.token_hex(16)
 """`json` can't write raw text. So it writes a number as a string between marks, which no input can contain."""
 
 
-@fixed(frozen=True, slots=True)
-class _Spelt:
+class _Spelt(msgspec.Struct, frozen=True):
     text: str
 
 

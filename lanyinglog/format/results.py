@@ -8,12 +8,10 @@ from typing import Any, NamedTuple, Self
 
 import msgspec
 
-from lanyinglog.fixed import fixed
 from lanyinglog.format.per_log import MAIN
 
 
-@fixed(frozen=True, slots=True)
-class Stored:
+class Stored(msgspec.Struct, frozen=True):
     """A committed batch of ``count`` messages. The first has ``first_seq`` and ``timestamp`` (ns).
 
     ``duplicate`` means that an earlier attempt had already stored it. The numbers are then those of that attempt.

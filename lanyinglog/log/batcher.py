@@ -22,10 +22,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
+import msgspec
 import trio
 
 from lanyinglog.errors import Busy, LanyingError, NotLeader, OutcomeUnknown
-from lanyinglog.fixed import fixed
 from lanyinglog.format.results import Stored
 from lanyinglog.log.entry_pacer import EntryPacer
 from lanyinglog.machine.commands import KIND_MEMBERS
@@ -112,8 +112,7 @@ class Ticket:
 T = TypeVar("T", bound=Ticket)
 
 
-@fixed(frozen=True, slots=True)
-class Proposal:
+class Proposal(msgspec.Struct, frozen=True):
     """The commands of one entry (`machine.commands.encode_entry`), how many messages they have, and their tickets."""
 
     commands: tuple[tuple[int, bytes], ...]

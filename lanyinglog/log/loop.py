@@ -28,7 +28,8 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from lanyinglog.fixed import fixed
+import msgspec
+
 from lanyinglog.log.batcher import OnSettled
 from lanyinglog.log.core import LogCore
 from lanyinglog.machine.members import Members
@@ -47,8 +48,7 @@ LATENESS_S = 0.001
 """Slack added to deadlines, so that float rounding never causes a whole second of extra sleep."""
 
 
-@fixed(frozen=True, slots=True)
-class Ready:
+class Ready(msgspec.Struct, frozen=True):
     """The effects that one step asks for, from the first field to the last. The process may die between any two."""
 
     appends: Sequence[Outgoing] = ()

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TypeVar
+
+from msgspec import structs
 
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.wire.fetch import Fetch
@@ -24,7 +25,7 @@ async def with_start_resolved(subscribe: T, reader: ReadableLog) -> T:
         seq = await reader.seq_of_last(filters or [">"], value) or reader.first_seq
     else:
         return subscribe
-    return replace(subscribe, start=Start(Origin.SEQ, seq))
+    return structs.replace(subscribe, start=Start(Origin.SEQ, seq))
 
 
 def first_wanted(reader: ReadableLog, start: Start) -> int:

@@ -24,7 +24,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
-from lanyinglog.fixed import fixed
+import msgspec
+
 from lanyinglog.format import levels
 from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, SkimmedBatch, skim_batch
 
@@ -95,8 +96,7 @@ node builds one per batch.
 """
 
 
-@fixed(frozen=True, slots=True)
-class EntryView:
+class EntryView(msgspec.Struct, frozen=True):
     """An entry's parts; a no-op has no commands and timestamp 0."""
 
     timestamp: int

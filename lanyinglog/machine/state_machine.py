@@ -22,8 +22,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
+import msgspec
+
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, TooManyTopics, UnsupportedVersion
-from lanyinglog.fixed import fixed
 from lanyinglog.format import codec
 from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, SkimmedBatch, SkimmedRun, owner_of, sender_of
 from lanyinglog.format.levels import AUDIT_SINCE, OWNERS_SINCE, TABLES_SINCE, TOPICS_GO_SINCE, UNLIMITED_TOPICS_SINCE
@@ -54,8 +55,7 @@ _META = b"m"
 """The key of the machine's own row."""
 
 
-@fixed(frozen=True, slots=True)
-class Applied:
+class Applied(msgspec.Struct, frozen=True):
     """An entry once it is applied: the result of each of its commands, and the runs of accepted batches."""
 
     record: EntryRecord

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import trio
+from msgspec import structs
 
 from lanyinglog.net.inline_poll import Attend
 from lanyinglog.net.sockets import clock, source_of
@@ -108,5 +108,5 @@ class Inbound:
         if kind == Append.kind:
             coming = from_parts(kind, header, b"")
             assert isinstance(coming, Append)
-            self._receive(replace(coming, number=max(0, coming.number - 1)))
+            self._receive(structs.replace(coming, number=max(0, coming.number - 1)))
             self._heard()

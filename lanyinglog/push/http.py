@@ -5,34 +5,34 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Mapping
-from dataclasses import field
 from datetime import UTC
 from typing import Any
 
-from lanyinglog.fixed import fixed
+import msgspec
 
 RESPONSE_BYTES_MAX = 64 << 10
 """No more of a response's body is read, unless the request asks for more."""
 RETRY_AFTER_S_MAX = 3_600
 
 
-@fixed(frozen=True, slots=True)
-class HttpRequest:
+class HttpRequest(msgspec.Struct, frozen=True):
     """An outbound HTTP request. Header names are in lower case. The pool adds ``host``, ``content-length`` and
     ``user-agent``.
     """
 
-    url: str = field(repr=False)  # its path or query may hold a token
-    headers: Mapping[str, str] = field(repr=False)  # they hold credentials
-    body: bytes = field(repr=False)
+    url: str
+    headers: Mapping[str, str]
+    body: bytes
     method: str = "POST"
     response_bytes_max: int = RESPONSE_BYTES_MAX
     response_body_s: float = math.inf
     """How long after the status the body is cut off."""
 
+    def __repr__(self) -> str:
+        return f"HttpRequest(method={self.method!r})"  # the URL, the headers and the body may hold credentials
 
-@fixed(frozen=True, slots=True)
-class HttpResponse:
+
+class HttpResponse(msgspec.Struct, frozen=True):
     """The response to an `HttpRequest`. Header names are in lower case. ``body`` is cut off at the request's
     ``response_bytes_max``.
     """

@@ -7,8 +7,10 @@ and commits a count together with its send job. So caps are exact, whatever cras
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from typing import NamedTuple
+
+from msgspec import structs
 
 from lanyinglog.push import names
 from lanyinglog.push.broadcasts.broadcast import broadcaster_message
@@ -141,7 +143,7 @@ class _Limiter:
         held: dict[float, list[str]] = {}
         for at, user in enumerate(wake.users):
             if at and self._changes.bytes + self._unwritten_bytes >= 1.5 * FULL_BYTES:
-                wake_users(self._changes, replace(wake, users=wake.users[at:]))
+                wake_users(self._changes, structs.replace(wake, users=wake.users[at:]))
                 break
             profile = shared_profile_of(self._users.get(names.profile_key(user)))
             objection = stopped or rendering.fails_for(profile) or self._objection(wake, user, profile, category)
@@ -162,7 +164,7 @@ class _Limiter:
                     self._changes
                 )
         for until, users in held.items():
-            wake_users(self._changes, replace(wake, users=tuple(users)), at=until)
+            wake_users(self._changes, structs.replace(wake, users=tuple(users)), at=until)
 
     def _objection(self, wake: Wake, user: str, profile: Profile, category: Category | None) -> Objection | None:
         """Returns the first rule that forbids waking ``user`` now. If none does, it counts the notification against the

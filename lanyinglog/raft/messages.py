@@ -17,13 +17,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from dataclasses import fields
 from typing import Any, ClassVar
 
 import google_crc32c
+import msgspec
 
 from lanyinglog.errors import ProtocolError
-from lanyinglog.fixed import fixed
 from lanyinglog.store.layout import KEY_BYTES_MAX
 from lanyinglog.store.types import ENTRY_BYTES_MAX, Entry, entry_crc
 
@@ -41,8 +40,7 @@ _UPDATE = struct.Struct("<II")
 _U63_MAX = (1 << 63) - 1
 
 
-@fixed(frozen=True, slots=True)
-class PeerMessage:
+class PeerMessage(msgspec.Struct, frozen=True):
     """The base of all messages. ``kind`` is that of the frame. Peers before version ``since`` don't get it."""
 
     kind: ClassVar[int]
@@ -50,8 +48,7 @@ class PeerMessage:
     term: int
 
 
-@fixed(frozen=True, slots=True)
-class Append(PeerMessage):
+class Append(PeerMessage, frozen=True):
     """Leader to follower: the entries after ``(prev_index, prev_term)``, perhaps none, and the commit index."""
 
     kind = 130
@@ -67,8 +64,7 @@ class Append(PeerMessage):
         return sum([len(entry.command) for entry in self.entries])
 
 
-@fixed(frozen=True, slots=True)
-class Appended(PeerMessage):
+class Appended(PeerMessage, frozen=True):
     """The response to `Append`. Success means that the log matches and is durable up to ``match``. Otherwise the leader
     must resend from ``next``. ``watched`` means that readers on the sender are waiting for the next commit.
     """
@@ -81,45 +77,39 @@ class Appended(PeerMessage):
     watched: bool = True
 
 
-@fixed(frozen=True, slots=True)
-class Committed(PeerMessage):
+class Committed(PeerMessage, frozen=True):
     """Leader to follower: the commit index has advanced. It needs no response, and saves an empty append per commit."""
 
     kind = 132
     commit: int
 
 
-@fixed(frozen=True, slots=True)
-class Heartbeat(PeerMessage):
+class Heartbeat(PeerMessage, frozen=True):
     """Leader to a follower that must get no more entries now: the leader is still there."""
 
     kind = 133
     commit: int
 
 
-@fixed(frozen=True, slots=True)
-class Alive(PeerMessage):
+class Alive(PeerMessage, frozen=True):
     """The response to `Heartbeat`, and to a request of an older term, whose sender then steps down (audit 16)."""
 
     kind = 134
 
 
-@fixed(frozen=True, slots=True)
-class VoteRequest(PeerMessage):
+class VoteRequest(PeerMessage, frozen=True):
     kind = 135
     last_index: int
     last_term: int
 
 
-@fixed(frozen=True, slots=True)
-class Vote(PeerMessage):
+class Vote(PeerMessage, frozen=True):
     """Grants the sender's vote to a candidate. A refusal has no message."""
 
     kind = 136
 
 
-@fixed(frozen=True, slots=True)
-class PreVoteRequest(PeerMessage):
+class PreVoteRequest(PeerMessage, frozen=True):
     """Asks whether a node would vote for the sender in ``next_term``. It changes nothing (Raft dissertation, 9.6)."""
 
     kind = 137
@@ -128,22 +118,19 @@ class PreVoteRequest(PeerMessage):
     last_term: int
 
 
-@fixed(frozen=True, slots=True)
-class PreVote(PeerMessage):
+class PreVote(PeerMessage, frozen=True):
     kind = 138
     next_term: int
     granted: bool
 
 
-@fixed(frozen=True, slots=True)
-class TimeoutNow(PeerMessage):
+class TimeoutNow(PeerMessage, frozen=True):
     """Leader to the follower that should take over: start an election at once (Raft dissertation, 3.10)."""
 
     kind = 139
 
 
-@fixed(frozen=True, slots=True)
-class Offer(PeerMessage):
+class Offer(PeerMessage, frozen=True):
     """Leader to a follower that needs trimmed entries: the snapshot that it can fetch instead (`snapshots`)."""
 
     kind = 144
@@ -153,8 +140,7 @@ class Offer(PeerMessage):
     rows: int
 
 
-@fixed(frozen=True, slots=True)
-class FetchChunk(PeerMessage):
+class FetchChunk(PeerMessage, frozen=True):
     """Follower to leader: asks for the rows after the key ``after``. It has ``received`` rows on disk."""
 
     kind = 145
@@ -163,8 +149,7 @@ class FetchChunk(PeerMessage):
     after: bytes
 
 
-@fixed(frozen=True, slots=True)
-class Chunk(PeerMessage):
+class Chunk(PeerMessage, frozen=True):
     """The response to `FetchChunk`. The last chunk (``done``) also has the entries ``first`` and ``first + 1``."""
 
     kind = 146
@@ -181,8 +166,7 @@ class Chunk(PeerMessage):
         return rows + sum(len(entry.command) for entry in self.entries)
 
 
-@fixed(frozen=True, slots=True)
-class Join(PeerMessage):
+class Join(PeerMessage, frozen=True):
     """From a node with an empty directory, which asks ``peers`` for their terms (`joining`)."""
 
     kind = 147
@@ -190,8 +174,7 @@ class Join(PeerMessage):
     peers: Names = ()
 
 
-@fixed(frozen=True, slots=True)
-class Joined(PeerMessage):
+class Joined(PeerMessage, frozen=True):
     """The response to `Join`: the sender's term, whether its log is empty, and its last entry if it leads. It also says
     whether the requester is a voter in the sender's log, lists the other voters, and says which of the requester's
     peers were removed by a committed entry.
@@ -207,16 +190,14 @@ class Joined(PeerMessage):
     departed: Names = ()
 
 
-@fixed(frozen=True, slots=True)
-class Wanted(PeerMessage):
+class Wanted(PeerMessage, frozen=True):
     """Asks for the stored entry ``index``, because the sender can't read its own (`repair`)."""
 
     kind = 149
     index: int
 
 
-@fixed(frozen=True, slots=True)
-class Copy(PeerMessage):
+class Copy(PeerMessage, frozen=True):
     """The response to `Wanted`: the stored entry, and its record as one row, or neither."""
 
     kind = 150
@@ -225,23 +206,20 @@ class Copy(PeerMessage):
     entries: tuple[Entry, ...] = ()
 
 
-@fixed(frozen=True, slots=True)
-class Full(PeerMessage):
+class Full(PeerMessage, frozen=True):
     """Follower to leader, periodically: the sender's disk is full."""
 
     kind = 151
 
 
-@fixed(frozen=True, slots=True)
-class WallClock(PeerMessage):
+class WallClock(PeerMessage, frozen=True):
     """To all other members, periodically: the sender's wall clock, in ns since the epoch (`log.cluster_clock`)."""
 
     kind = 152
     wall_ns: int
 
 
-@fixed(frozen=True, slots=True)
-class Admitted(PeerMessage):
+class Admitted(PeerMessage, frozen=True):
     """To the leader, until the log has it: the sender has admitted a token before its ``iat``
     (`log.tokens.revocations`)."""
 
@@ -249,8 +227,7 @@ class Admitted(PeerMessage):
     admission: bytes
 
 
-@fixed(frozen=True, slots=True)
-class Forward(PeerMessage):
+class Forward(PeerMessage, frozen=True):
     """To the leader: updates of the sender's MQTT sessions, numbered from ``first`` in its ``incarnation``. Without any
     it is a heartbeat. The sender has applied those up to ``answered``, and its state has ``previous`` as its newest
     incarnation (`log.mqtt.link`).
@@ -268,15 +245,13 @@ class Forward(PeerMessage):
         return sum(map(len, self.updates))
 
 
-@fixed(frozen=True, slots=True)
-class NoSpace(PeerMessage):
+class NoSpace(PeerMessage, frozen=True):
     """The response to `Forward` while the leader declines publishes. The node then refuses them without an entry."""
 
     kind = 155
 
 
-@fixed(frozen=True, slots=True)
-class Reminder(PeerMessage):
+class Reminder(PeerMessage, frozen=True):
     """Leader to a follower that asks for entries again: in this term it has acknowledged all up to ``index``, whose
     term is ``index_term``, or 0 if that is trimmed. If it lacks that entry, its directory is an older copy (`joining`).
     """
@@ -286,16 +261,14 @@ class Reminder(PeerMessage):
     index_term: int
 
 
-@fixed(frozen=True, slots=True)
-class LogsBegun(PeerMessage):
+class LogsBegun(PeerMessage, frozen=True):
     """To the leader of ``main``, until it has recorded that: the logs with these ``ids`` have committed an entry."""
 
     kind = 157
     ids: Names
 
 
-@fixed(frozen=True, slots=True)
-class ChecksumRequest(PeerMessage):
+class ChecksumRequest(PeerMessage, frozen=True):
     """Asks a voter for the checksum of the entries ``first`` to ``last`` (`node.divergence`)."""
 
     kind = 160
@@ -303,8 +276,7 @@ class ChecksumRequest(PeerMessage):
     last: int
 
 
-@fixed(frozen=True, slots=True)
-class ChecksumReply(PeerMessage):
+class ChecksumReply(PeerMessage, frozen=True):
     """The range of a `ChecksumRequest`, and the fields of its `format.comparison.RangeChecksum`."""
 
     kind = 161
@@ -322,11 +294,11 @@ ELECTORAL = (VoteRequest, Vote, PreVoteRequest, PreVote, TimeoutNow)
 LOG_TRAFFIC = (Append, Appended, Committed, Heartbeat, Alive)
 """For these messages, the engine alone decides whether there is anything to do."""
 _BY_KIND: dict[int, type[Any]] = {cls.kind: cls for cls in PeerMessage.__subclasses__()}
-"""``slots`` makes each class a second time. The list has them in that order, so the second one stays here."""
 _HEADER_TYPES: dict[str, type] = {"int": int, "bool": bool, "bytes": bytes, "Names": tuple}
 """Types of header fields. Everything else in a message is in the body."""
 _TYPES: dict[int, dict[str, type]] = {
-    kind: {field.name: _HEADER_TYPES[str(field.type)] for field in fields(cls) if str(field.type) in _HEADER_TYPES}
+    kind: {"term": int}
+    | {name: _HEADER_TYPES[hint] for name, hint in cls.__annotations__.items() if hint in _HEADER_TYPES}
     for kind, cls in _BY_KIND.items()
 }
 
@@ -335,8 +307,7 @@ NEVER_WAITS = 0
 """The journal version of messages that need not wait for a sync."""
 
 
-@fixed(frozen=True, slots=True)
-class Outgoing:
+class Outgoing(msgspec.Struct, frozen=True):
     """A message for ``to``, to be sent once the journal's durable version reaches ``version``."""
 
     to: str

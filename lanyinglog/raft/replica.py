@@ -23,8 +23,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from operator import attrgetter
+
+from msgspec import structs
 
 from lanyinglog.errors import CorruptEntry
 from lanyinglog.machine.members import Members
@@ -622,7 +623,9 @@ class Replica:
         has_snapshot = stage is not None or install is not None
         if trim is None and not has_snapshot and not joining_changed and not repairs:
             return writes
-        return replace(writes, trim=trim, joined=joined, rejoins=rejoins, stage=stage, install=install, repairs=repairs)
+        return structs.replace(
+            writes, trim=trim, joined=joined, rejoins=rejoins, stage=stage, install=install, repairs=repairs
+        )
 
     def end_write(self, now: float) -> None:
         """Notes that the transaction is on disk. Messages that waited for it may leave."""

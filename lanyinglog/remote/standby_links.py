@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 
 import trio
+from msgspec import structs
 
 from lanyinglog.errors import LanyingError
 from lanyinglog.net.address import Address
@@ -78,7 +78,9 @@ class StandbyLinks:
         if link is None:
             self._links[address] = await self._dial(address)
             return
-        link.welcome = replace(link.welcome, leader_client=None)  # the leader may have changed since the handshake
+        link.welcome = structs.replace(
+            link.welcome, leader_client=None
+        )  # the leader may have changed since the handshake
         try:
             await link.ask(Ping(), within_s=OPEN_S_MAX)
         except LanyingError:

@@ -16,8 +16,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import replace
 from itertools import islice
+
+from msgspec import structs
 
 from lanyinglog.errors import StoreError
 from lanyinglog.store import layout, snapshot_install, table_rows
@@ -135,7 +136,7 @@ class StoredLog(ABC):
         cut_in_tables = None  # a cut after the tables' last entry concerns only the WAL
         if cut is not None and cut <= self._stored.last:
             cut_in_tables = cut
-        return replace(
+        return structs.replace(
             writes,
             truncate_from=cut_in_tables,
             entries=[*kept, *writes.entries],

@@ -10,15 +10,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 import google_crc32c
-
-from lanyinglog.fixed import fixed
+import msgspec
 
 ENTRY_BYTES_MAX = 4 << 20
 """The largest ``command`` of an entry. A group commit stays well below (see `batcher`)."""
 
 
-@fixed(frozen=True, slots=True)
-class Entry:
+class Entry(msgspec.Struct, frozen=True):
     """One Raft entry. ``index`` starts at 1 and has no gaps. The store does not look into ``command``."""
 
     index: int
@@ -58,8 +56,7 @@ class HardState:
     commit: int = 0
 
 
-@fixed(frozen=True, slots=True)
-class EntryRecord:
+class EntryRecord(msgspec.Struct, frozen=True):
     """The result of applying one entry. It is the same on every node, and needed to serve the entry's messages.
 
     ``first_seq`` is the seq of the entry's first message, and ``timestamp`` that message's timestamp in ns. ``count``
@@ -155,8 +152,7 @@ class Room:
     headroom_bytes: int = 0
 
 
-@fixed(frozen=True, slots=True)
-class Writes:
+class Writes(msgspec.Struct, frozen=True):
     """One transaction: it removes all entries from ``truncate_from`` on, appends ``entries``, and then does the rest in
     the order of the fields.
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import ClassVar, Self
 
-from lanyinglog.fixed import fixed
 from lanyinglog.wire.base import Body, WireMessage
 from lanyinglog.wire.fields import COUNT, TEXT, TEXT_OR_NULL, Fields, Value
 from lanyinglog.wire.requests import DEFAULT_LOG
@@ -17,8 +16,7 @@ FILES = ("wal", "data.mdb")
 """The only file names that a part may carry, because the client creates files with them."""
 
 
-@fixed(frozen=True, slots=True)
-class Backup(WireMessage):
+class Backup(WireMessage, frozen=True):
     """Requests a copy of the node's log that includes all entries up to index ``commit``."""
 
     KIND, NAME, FEATURE = 23, "backup", "backup"
@@ -27,8 +25,7 @@ class Backup(WireMessage):
     log: str = DEFAULT_LOG
 
 
-@fixed(frozen=True, slots=True)
-class BackupPart(Checksummed):
+class BackupPart(Checksummed, frozen=True):
     """The next bytes of ``file``. A CRC32C keeps network corruption from being mistaken for a damaged log."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 84, "backup_part", "backup", True, Body("content")
@@ -40,11 +37,10 @@ class BackupPart(Checksummed):
     def read(cls, fields: Fields, body: bytes) -> Self:
         if (file := fields.read(cls.FIELDS)["file"]) not in FILES:
             raise fields.fail(f"a log has no file {file!r}")
-        return super(BackupPart, cls).read(fields, body)  # noqa: UP008 - a class with slots has no plain `super()`
+        return super().read(fields, body)
 
 
-@fixed(frozen=True, slots=True)
-class BackupEnd(WireMessage):
+class BackupEnd(WireMessage, frozen=True):
     """Ends a backup whose parts total ``bytes``. Its entries are committed up to index ``commit``."""
 
     KIND, NAME, FEATURE = 85, "backup_end", "backup"
@@ -53,8 +49,7 @@ class BackupEnd(WireMessage):
     bytes: int
 
 
-@fixed(frozen=True, slots=True)
-class ReadEntries(WireMessage):
+class ReadEntries(WireMessage, frozen=True):
     """Requests the committed entries after index ``after``, until they reach ``bytes_max``, which may be 0.
 
     The node first waits a moment for entry ``commit``. With ``confirm`` only the leader answers.
@@ -69,8 +64,7 @@ class ReadEntries(WireMessage):
     log: str = DEFAULT_LOG
 
 
-@fixed(frozen=True, slots=True)
-class EntriesPart(Checksummed):
+class EntriesPart(Checksummed, frozen=True):
     """The next bytes of the entries. An entry may span several parts."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 101, "entries_part", "entries", True, Body("content")
@@ -78,8 +72,7 @@ class EntriesPart(Checksummed):
     content: bytes
 
 
-@fixed(frozen=True, slots=True)
-class EntriesEnd(WireMessage):
+class EntriesEnd(WireMessage, frozen=True):
     """Ends the entries, which went up to index ``through``. The node has those from ``first`` to ``commit``.
 
     ``timestamp`` and ``last_seq`` are the newest up to ``commit``. ``clock`` is when the request came, in ns. With

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar, NamedTuple, Self
 
-from lanyinglog.fixed import fixed
 from lanyinglog.format.batch import OWNER_BYTES_MAX
 from lanyinglog.wire.base import Body, WireMessage
 from lanyinglog.wire.fields import TEXT, Fields, Value
@@ -23,8 +22,7 @@ MARK_MIN, MARK_MAX = 10**6, 10**12 - 1
 """A mark is the random id of one `Fetch`. Whoever knows it may acknowledge the messages of that fetch."""
 
 
-@fixed(frozen=True, slots=True)
-class Fetch(RequestWithStart):
+class Fetch(RequestWithStart, frozen=True):
     """Takes up to ``messages`` messages from ``group``, and waits up to ``wait_ms`` if there are none.
 
     ``options`` and ``start`` are as in `Work`. The reply is `Deliver`, possibly empty. A retry with the same ``mark``
@@ -68,8 +66,7 @@ class Finished(NamedTuple):
     reason: str = ""
 
 
-@fixed(frozen=True, slots=True)
-class Finish(WireMessage):
+class Finish(WireMessage, frozen=True):
     """Acknowledges fetched messages. ``words`` is a flat list of triples: `AckKind`, seq and mark.
 
     A failed message is redelivered after ``delay_ms``. The reply is `Settled`, whose number counts the messages that
@@ -103,8 +100,7 @@ class Finish(WireMessage):
         return cls(**values)
 
 
-@fixed(frozen=True, slots=True)
-class TransactFetched(WireMessage):
+class TransactFetched(WireMessage, frozen=True):
     """Atomically stores a batch and acknowledges fetched messages. ``deliveries`` is a flat list of seqs and marks.
 
     The reply is `Acked`. It is a duplicate without messages if all of them were already settled.

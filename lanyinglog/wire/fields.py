@@ -10,8 +10,9 @@ import reprlib
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from lanyinglog.errors import ProtocolError
-from lanyinglog.fixed import fixed
 from lanyinglog.format.tables import KEY_BYTES_MAX
 
 U32_MAX = 0xFFFF_FFFF
@@ -21,8 +22,7 @@ NAME_BYTES_MAX = 255
 TEXT_BYTES_MAX = 8_192
 
 
-@fixed(frozen=True, slots=True)
-class Value:
+class Value(msgspec.Struct, frozen=True):
     """The allowed values of a field or argument.
 
     ``low`` and ``high`` bound a number, the length of bytes, or that of a list if ``items`` is given. ``high`` also

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Self
 
-from lanyinglog.fixed import fixed
 from lanyinglog.format.batch import OWNER_BYTES_MAX
 from lanyinglog.wire.base import Body, WireMessage
 from lanyinglog.wire.fields import Fields, Value
@@ -21,8 +20,7 @@ _CLIENT = {
 }
 
 
-@fixed(frozen=True, slots=True)
-class ActFor(WireMessage):
+class ActFor(WireMessage, frozen=True):
     """Turns a peer's connection into that of ``client`` for good, with its address and rights. The reply is `Pong`."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 50, "act_for", "feed", True, Body.of_map("client")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, ClassVar, Self
 
-from lanyinglog.fixed import fixed
 from lanyinglog.format import codec
 from lanyinglog.format.batch import BATCH_BYTES_MAX
 from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_MAX, PAGE_MESSAGES_MAX, PageEnd
@@ -21,8 +20,7 @@ _FILTERS = Value(list, 1, FILTERS_MAX, items=TEXT)
 _READ = {"log": TEXT, "bound": Value(bool), "min_seq": COUNT}
 
 
-@fixed(frozen=True, slots=True)
-class HistoryRequest(WireMessage):
+class HistoryRequest(WireMessage, frozen=True):
     """Reads the last ``limit`` matching messages below the position ``before``, once the node has message ``min_seq``.
 
     Unless it is ``bound`` to its log, the filters must be in no other. The reply is `HistoryReply`.
@@ -45,8 +43,7 @@ class HistoryRequest(WireMessage):
     bound: bool = False
 
 
-@fixed(frozen=True, slots=True)
-class HistoryReply(WireMessage):
+class HistoryReply(WireMessage, frozen=True):
     """All matching messages with ``push.prev < seq <= last``. The first and last run may have others too.
 
     ``before`` and ``next`` are the positions of the page's two ends. A peer gets neither.
@@ -85,8 +82,7 @@ def _read_queries(body: bytes) -> tuple[CountQuery, ...]:
     return tuple((tuple(filters), after) for filters, after in queries)
 
 
-@fixed(frozen=True, slots=True)
-class CountRequest(Checksummed):
+class CountRequest(Checksummed, frozen=True):
     """Counts the messages of each query, up to ``limit``. See `HistoryRequest`. The reply is `CountReply`."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 36, "count", "history", True, Body("queries", codec.pack, _read_queries)
@@ -98,8 +94,7 @@ class CountRequest(Checksummed):
     bound: bool = False
 
 
-@fixed(frozen=True, slots=True)
-class CountReply(WireMessage):
+class CountReply(WireMessage, frozen=True):
     """One count for each query, as of message ``last``."""
 
     KIND, NAME, FEATURE = 93, "counts", "history"

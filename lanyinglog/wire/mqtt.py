@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from typing import ClassVar
 
 from lanyinglog.errors import ProtocolError
-from lanyinglog.fixed import fixed
 from lanyinglog.wire.base import Body, WireMessage
 from lanyinglog.wire.fields import COUNT, TEXT, Value
 from lanyinglog.wire.tables import Checksummed
@@ -20,8 +19,7 @@ CONTENT_BYTES_MAX = 48 << 20
 """A content takes nothing more once it has `PART_BYTES`. The largest session has less than 40 MiB."""
 
 
-@fixed(frozen=True, slots=True)
-class MqttAttach(WireMessage):
+class MqttAttach(WireMessage, frozen=True):
     """Opens the request over which the edge process ``name`` sends the updates of its MQTT sessions. It goes on with
     its ``incarnation``, of which it has had the results up to ``answered`` and ``events`` events. With ``begin`` the
     incarnation is new. That is never asked twice for the same one.
@@ -46,8 +44,7 @@ class MqttAttach(WireMessage):
     partial: bool | None = None
 
 
-@fixed(frozen=True, slots=True)
-class MqttPart(Checksummed):
+class MqttPart(Checksummed, frozen=True):
     """A ``part`` of a content, which ``more`` frames may continue."""
 
     FEATURE, HAS_BODY, BODY = "feed", True, Body("part")
@@ -56,8 +53,7 @@ class MqttPart(Checksummed):
     more: bool = False
 
 
-@fixed(frozen=True, slots=True)
-class MqttUpdates(MqttPart):
+class MqttUpdates(MqttPart, frozen=True):
     """Carries an edge's numbered session updates to the leader (`log.mqtt.reports`). Without any it shows that the edge
     lives.
     """
@@ -65,8 +61,7 @@ class MqttUpdates(MqttPart):
     KIND, NAME = 41, "mqtt_updates"
 
 
-@fixed(frozen=True, slots=True)
-class MqttResults(MqttPart):
+class MqttResults(MqttPart, frozen=True):
     """Carries the leader's report on the results of session updates to an edge (`log.mqtt.reports`)."""
 
     KIND, NAME = 100, "mqtt_results"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from lanyinglog.fixed import fixed
 from lanyinglog.format.batch import BATCH_BYTES_MAX
 from lanyinglog.wire.base import Body, WireMessage
 from lanyinglog.wire.fields import TEXT, Value
@@ -14,8 +13,7 @@ from lanyinglog.wire.tables import Checksummed
 _OFFSET = Value(int, 0, BATCH_BYTES_MAX)
 
 
-@fixed(frozen=True, slots=True)
-class PublishPart(Checksummed):
+class PublishPart(Checksummed, frozen=True):
     """The bytes from ``offset`` on of a batch of ``total`` bytes, which the client calls ``upload``.
 
     The part that completes the batch is answered like a `Publish`, and any other with `PartReceived`.
@@ -30,8 +28,7 @@ class PublishPart(Checksummed):
     log: str = DEFAULT_LOG
 
 
-@fixed(frozen=True, slots=True)
-class PartReceived(WireMessage):
+class PartReceived(WireMessage, frozen=True):
     """The node has the batch up to ``offset``, and takes only a part that begins there."""
 
     KIND, NAME, FEATURE, FIELDS = 89, "part_received", "parts", {"offset": _OFFSET}

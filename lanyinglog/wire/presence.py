@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import ClassVar
 
-from lanyinglog.fixed import fixed
 from lanyinglog.format import codec
 from lanyinglog.wire.base import Body, WireMessage
 from lanyinglog.wire.fields import COUNT, TEXT, Value
@@ -60,16 +59,14 @@ def _read_changes(body: bytes) -> tuple[list[str], list[str]]:
     return changes[0], changes[1]
 
 
-@fixed(frozen=True, slots=True)
-class WatchPresence(WireMessage):
+class WatchPresence(WireMessage, frozen=True):
     """Watches the users whose subscriptions cover ``filter``. `PresenceUpdate` frames follow until `Unsubscribe`."""
 
     KIND, NAME, FEATURE, FIELDS = 42, "watch_presence", "presence", {"filter": TEXT}
     filter: str
 
 
-@fixed(frozen=True, slots=True)
-class PresenceUpdate(Checksummed):
+class PresenceUpdate(Checksummed, frozen=True):
     """Who has joined and who has left since the previous update of this watch, which began with nobody.
 
     With ``count_only`` it names nobody, and a later update makes up for that. Until a list is ``settled``, it may lack
@@ -85,8 +82,7 @@ class PresenceUpdate(Checksummed):
     settled: bool
 
 
-@fixed(frozen=True, slots=True)
-class PresenceReport(Checksummed):
+class PresenceReport(Checksummed, frozen=True):
     """Tells the relay of a process's users and watches. ``patience`` is the factor for the time that the process may be
     silent.
     """
@@ -98,8 +94,7 @@ class PresenceReport(Checksummed):
     patience: int = 1
 
 
-@fixed(frozen=True, slots=True)
-class PresenceRelayed(Checksummed):
+class PresenceRelayed(Checksummed, frozen=True):
     """Tells a process of the users and watches that the relay has for it."""
 
     KIND, NAME, FEATURE, HAS_BODY = 97, "presence_relayed", "presence", True

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Self
 
 import google_crc32c
+import msgspec
 
 from lanyinglog import errors
 from lanyinglog.errors import LanyingError, Outcome
-from lanyinglog.fixed import fixed
 from lanyinglog.format.batch import BATCH_BYTES_MAX, MESSAGES_MAX, RUN_HEADER_BYTES
 from lanyinglog.format.lineage import ERAS_MAX, Era, Lineage
 from lanyinglog.format.results import Item, Stored
@@ -34,8 +34,7 @@ WEB_MAX = 64
 """The most web addresses in a welcome. No cluster has nearly as many members."""
 
 
-@fixed(frozen=True, slots=True)
-class ConnectionLimits:
+class ConnectionLimits(msgspec.Struct, frozen=True):
     """The limits of this connection: bytes, messages in a batch, a producer's unacknowledged batches, and so on."""
 
     frame_bytes_max: int = FRAME_BYTES_MAX
@@ -45,8 +44,7 @@ class ConnectionLimits:
     subscriptions_max: int = 64
 
 
-@fixed(frozen=True, slots=True)
-class Welcome(WireMessage):
+class Welcome(WireMessage, frozen=True):
     """The reply to `Hello`: the negotiated protocol version, the node's names, its limits and its `FEATURES`.
 
     ``leader_client`` is the client address of the leader of the first log, if the node knows it. ``lineage`` lists the
@@ -71,7 +69,7 @@ class Welcome(WireMessage):
         "cluster": TEXT,
         "leader_client": TEXT_OR_NULL,
         "features": FEATURE_LIST,
-        **dict.fromkeys(ConnectionLimits.__slots__, Value(int, 1, U32_MAX)),
+        **dict.fromkeys(ConnectionLimits.__struct_fields__, Value(int, 1, U32_MAX)),
         "eras": Value(list, high=ERAS_MAX, or_null=True, items=Value(list, 2, 2, items=COUNT)),
         "web": Value(list, high=WEB_MAX, or_null=True, items=TEXT),
         "routes": COUNT_OR_NULL,
@@ -100,7 +98,7 @@ class Welcome(WireMessage):
             "node": self.node,
             "cluster": self.cluster,
             "leader_client": self.leader_client,
-            **{name: getattr(self.limits, name) for name in ConnectionLimits.__slots__},
+            **{name: getattr(self.limits, name) for name in ConnectionLimits.__struct_fields__},
             "features": self.features,
             "eras": self.lineage,
             **({"web": self.web} if self.web else {}),
@@ -114,7 +112,7 @@ class Welcome(WireMessage):
     @classmethod
     def read(cls, fields: Fields, body: bytes) -> Self:
         values = fields.read(cls.FIELDS)
-        values["limits"] = ConnectionLimits(*(values.pop(name) for name in ConnectionLimits.__slots__))
+        values["limits"] = ConnectionLimits(*(values.pop(name) for name in ConnectionLimits.__struct_fields__))
         values["features"] = tuple(values["features"] or ())
         values["web"] = tuple(values["web"] or ())
         values["routes"] = values["routes"] or 0
@@ -124,8 +122,7 @@ class Welcome(WireMessage):
         return cls(**values, lineage=tuple(Era(*era) for era in eras))
 
 
-@fixed(frozen=True, slots=True)
-class Acked(WireMessage):
+class Acked(WireMessage, frozen=True):
     """The batch of this request is committed (P1). `lanyinglog.format.results.Stored` explains the fields.
 
     For a duplicate so old that the log has forgotten its original result, all numbers are 0.
@@ -196,8 +193,7 @@ def decode_acked(frame: bytes | bytearray | memoryview) -> tuple[int, Acked] | N
     return request, Acked(first_seq, count, timestamp, duplicate == _TRUE)
 
 
-@fixed(frozen=True, slots=True)
-class Subscribed(WireMessage):
+class Subscribed(WireMessage, frozen=True):
     """The subscription starts at message ``next_seq``. ``last_seq`` is the newest committed one at that time.
 
     If retention has removed messages from the requested seq or time on, ``trimmed`` is true, and ``next_seq`` is the
@@ -220,8 +216,7 @@ ITEM_HEAD_BYTES = _ITEM.size
 RUN_COUNT = struct.Struct("<12xI")  # the message count in a run's header (`lanyinglog.format.batch`)
 
 
-@fixed(frozen=True, slots=True)
-class Push(WireMessage):
+class Push(WireMessage, frozen=True):
     """The next part of a subscription. ``items`` has every matching message with ``prev < seq <= through``.
 
     ``prev`` is the ``through`` of the push before it, and ``next_seq - 1`` of `Subscribed` for the first one. Runs are
@@ -316,52 +311,45 @@ def encode_push(
     return b"".join(parts), messages, body_bytes
 
 
-@fixed(frozen=True, slots=True)
-class Unsubscribed(WireMessage):
+class Unsubscribed(WireMessage, frozen=True):
     """No more pushes follow for this request id, which may be reused. Also sent for an unknown subscription."""
 
     KIND, NAME = 69, "unsubscribed"
 
 
-@fixed(frozen=True, slots=True)
-class StatusReply(WireMessage):
+class StatusReply(WireMessage, frozen=True):
     """The fields of `log.status.NodeStatus`, as a msgpack map in the body."""
 
     KIND, NAME, HAS_BODY, BODY = 70, "status_reply", True, Body.of_map("status")
     status: Mapping[str, Any]
 
 
-@fixed(frozen=True, slots=True)
-class NewestReply(WireMessage):
+class NewestReply(WireMessage, frozen=True):
     """The reply to `Newest`. Every message that was committed before the request has at most this seq."""
 
     KIND, NAME, FIELDS = 82, "newest_reply", {"last_seq": COUNT}
     last_seq: int
 
 
-@fixed(frozen=True, slots=True)
-class OperationReply(WireMessage):
+class OperationReply(WireMessage, frozen=True):
     """The reply to `OperationRequest`: the result (`lanyinglog.wire.operations`), as a msgpack map in the body."""
 
     KIND, NAME, FEATURE, HAS_BODY, BODY = 83, "answer", "ask", True, Body.of_map("answer")
     answer: Mapping[str, Any]
 
 
-@fixed(frozen=True, slots=True)
-class RoutesChanged(WireMessage):
+class RoutesChanged(WireMessage, frozen=True):
     """The routes now have this ``version``. The operation ``logs`` lists them. Only connections to ``main`` get it."""
 
     KIND, NAME, FEATURE, SCOPE, FIELDS = 79, "routes", "logs", Scope.CONNECTION, {"version": COUNT}
     version: int
 
 
-@fixed(frozen=True, slots=True)
-class Pong(WireMessage):
+class Pong(WireMessage, frozen=True):
     KIND, NAME = 72, "pong"
 
 
-@fixed(frozen=True, slots=True)
-class Error(WireMessage):
+class Error(WireMessage, frozen=True):
     """A request failed (`lanyinglog.errors`). With request id 0 the whole connection failed, and is then closed."""
 
     KIND, NAME, SCOPE = 73, "error", Scope.EITHER

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import anyio
 import pytest
 import trio.testing
+from msgspec import structs
 
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.requests import calls
@@ -46,7 +45,7 @@ async def test_each_page_of_topics_may_be_slow_while_the_node_answers_pings(node
 async def test_only_a_long_listing_may_outlast_the_timeout(nodes, monkeypatch, autojump_clock):
     with pytest.raises(Unavailable):
         await topics(nodes, 6.0)
-    monkeypatch.setitem(OPERATIONS, "topics", replace(OPERATIONS["topics"], is_long=True))
+    monkeypatch.setitem(OPERATIONS, "topics", structs.replace(OPERATIONS["topics"], is_long=True))
     assert len(await topics(nodes, 6.0)) == PAGES
 
 

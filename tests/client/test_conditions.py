@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 import textwrap
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import anyio
 import pytest
+from msgspec import structs
 from support.client.worker_cluster import DOCS, anyio_backend, cluster, kill_leader, name  # noqa: F401
 
 import lanyinglog
@@ -139,7 +139,7 @@ async def test_publish_once_repeats_a_conflict_only_for_the_same_conditions(clie
     with pytest.raises(Conflict):
         await once(0)
     stored = await once((await client.table(name).put("tea", b"2")).seq)
-    assert not stored.duplicate and await once(0) == replace(stored, duplicate=True)
+    assert not stored.duplicate and await once(0) == structs.replace(stored, duplicate=True)
 
 
 @pytest.mark.anyio

@@ -11,6 +11,7 @@ import anyio
 import pytest
 import trio
 from client.loopback import PATIENT, QUICK, Loopback
+from msgspec import structs
 from support.client.scenarios import connect, go
 from support.name_server import NameServer
 from support.ports import dead_address, free_port
@@ -368,7 +369,7 @@ def test_a_remembered_address_leads_no_new_client_to_another_cluster(
     async def is_accepted(name: str) -> bool:
         async def renamed(*arguments: Any, **options: Any) -> NodeConnection:
             conn = await open_conn(*arguments, **options)
-            conn.welcome = replace(conn.welcome, cluster=name)
+            conn.welcome = structs.replace(conn.welcome, cluster=name)
             return conn
 
         monkeypatch.setattr(NodeConnection, "open", renamed)

@@ -11,6 +11,7 @@ import anyio
 import pytest
 import trio
 from client.loopback import QUICK, Loopback
+from msgspec import structs
 from support.client.scenarios import ending, go, read_all
 from support.client.scripted_nodes import (
     LEADS,
@@ -76,7 +77,7 @@ NO_NODES: dict[str, Handler] = {
     "half a welcome": says(to_frame(WELCOME, 0)[:20]),
     "half a welcome, then the end": says(to_frame(WELCOME, 0)[:20], then_close=True),
     "a welcome with a flipped bit": says(flipped(lambda request: to_frame(WELCOME, 0), 30)(0)),
-    "another version": says(to_frame(replace(WELCOME, version=9), 0)),
+    "another version": says(to_frame(structs.replace(WELCOME, version=9), 0)),
     "too old": says(to_frame(TOO_OLD_WELCOME, 0)),
     "an unsupported version": says(error("unsupported_version"), then_close=True),
     "shutting down": says(error("shutting_down"), then_close=True),
@@ -322,7 +323,7 @@ class SmallNode:
 
     async def serve(self, stream: trio.SocketStream) -> None:
         wire = Connection(ConnectionRole.NODE)
-        welcome = replace(WELCOME, limits=SMALL)
+        welcome = structs.replace(WELCOME, limits=SMALL)
         unanswered: list[bytes] = []
         while True:
             chunk = b""

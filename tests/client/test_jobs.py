@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec import structs
 from support.encoded_runs import OutgoingMessage, encode_run
 from support.work_count import lines_run
 
@@ -142,7 +142,7 @@ def test_a_job_whose_release_is_final_is_not_reported_as_begun() -> None:
     inflight.end(inflight.next_job(0), AckKind.RELEASE)
     assert inflight.take_settles(0)
 
-    inflight.joined(replace(working, reports=True), 0, 0)
+    inflight.joined(structs.replace(working, reports=True), 0, 0)
     assert not inflight.take_begin(0).begun
 
 
@@ -155,7 +155,7 @@ def test_a_guarded_job_is_extended_as_soon_as_its_worker_has_rejoined(guarded: b
     inflight.delivered(Deliver(0, (DeliveredRun([(1, 2)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")])),)), 0)
     inflight.next_job(0).guarded = guarded
 
-    inflight.joined(replace(working, clock=15_000), 15, 15)
+    inflight.joined(structs.replace(working, clock=15_000), 15, 15)
     assert [ack.kind for settle in inflight.take_settles(15) for ack in settle.acks] == kinds
 
 
@@ -166,9 +166,9 @@ def test_a_forgotten_job_frees_its_lane_although_its_worker_keeps_rejoining() ->
     inflight.delivered(Deliver(0, (DeliveredRun([(1, 2)], 1, 0, 1, encode_run("a", [OutgoingMessage(b"x")])),)), 0)
     assert inflight.next_job(0)
 
-    inflight.joined(replace(working, clock=60_000, lost=RangeSet([(1, 2)])), 60, 60)
+    inflight.joined(structs.replace(working, clock=60_000, lost=RangeSet([(1, 2)])), 60, 60)
     for now, running in ((90, 1), (135, 1), (150, 0)):  # it may only be slow, so its loss gives it one more timeout
-        inflight.joined(replace(working, clock=now * 1_000), now, now)
+        inflight.joined(structs.replace(working, clock=now * 1_000), now, now)
         inflight.take_settles(now)
         assert inflight.running == running
 

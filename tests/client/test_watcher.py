@@ -1,10 +1,10 @@
 """A client keeps a silent connection until another answers, and pays little for noticing. Virtual time."""
 
-import dataclasses
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
+from msgspec import structs
 
 import lanyinglog
 from lanyinglog.client.network.ping_turns import GROUPS_MAX
@@ -168,7 +168,7 @@ def serve_as_edges(nodes, delay_s_at):
         nodes.leader = stream.port
         reply = await reply_to(stream, message)
         if isinstance(message, Hello):
-            return dataclasses.replace(reply, edge=True)
+            return structs.replace(reply, edge=True)
         return reply
 
     reply_to, nodes.reply_to = nodes.reply_to, reply_as_edge

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 
 import pytest
+from msgspec import structs
 from support.cli_process import run
 from support.edge.frames import batch_of, subscribe, work
 from support.edge_client import WAIT_S, FrameClient, http
@@ -88,7 +88,7 @@ def test_an_open_connection_follows_its_rooms(school, server, log):
 
         assert is_forbidden(publish())
         school.backend.rooms.add(server, server, role="speaker")
-        assert isinstance(reader.ask(replace(subscribe(topic), log=log)), Subscribed)
+        assert isinstance(reader.ask(structs.replace(subscribe(topic), log=log)), Subscribed)
         assert isinstance(publish(), Acked)
         assert reader.next_of(Push).messages == 1
         assert [row["topic"] for row in writer.ask(OperationRequest("topics", log=log)).answer["rows"]] == [topic]

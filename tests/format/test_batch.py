@@ -5,7 +5,6 @@ from __future__ import annotations
 import struct
 import tracemalloc
 from collections.abc import Mapping
-from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
@@ -13,6 +12,7 @@ import zstandard
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lz4 import block as lz4_block
+from msgspec import structs
 from support.encoded_runs import OutgoingMessage, encode_columns, encode_run, forged_run
 
 from lanyinglog.errors import BadBatch, BadTopic
@@ -469,5 +469,5 @@ def test_the_paths_for_one_message_agree_with_the_general_ones(messages, changes
         general = outcome(lambda: decode_run(run, first_seq=7, timestamp=9))
     assert single == (None if isinstance(general, str) else general[0])
     parsed = parse_batch(encode_batch(PRODUCER, 1, [run]))
-    all_unchecked = replace(parsed, unchecked=parsed.runs)
+    all_unchecked = structs.replace(parsed, unchecked=parsed.runs)
     assert outcome(lambda: check_messages(parsed)) == outcome(lambda: check_messages(all_unchecked))

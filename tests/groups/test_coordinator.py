@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock
@@ -12,6 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 import trio.testing
+from msgspec import structs
 from session.harness import FIRST, batch, fill, open_sessions
 from sortedcontainers import SortedDict
 from support.encoded_runs import OutgoingMessage, encode_run
@@ -357,7 +357,7 @@ async def test_a_worker_learns_that_its_ack_came_too_late_before_it_gets_the_mes
         await trio.testing.wait_all_tasks_blocked()
         may_commit.set()
         assert "join again" in (await client.expect(Error, 3)).message
-        rejoin = replace(work, era=working.era, number=working.number, held=RangeSet([(2, 3)]))
+        rejoin = structs.replace(work, era=working.era, number=working.number, held=RangeSet([(2, 3)]))
         assert list((await client.ask(rejoin, 4, Working)).lost) == [(2, 3)]
         again = await client.expect(Deliver, 4)
         assert [run.first_seq for run in again.runs] == [2]

@@ -1,8 +1,7 @@
 """How a leader proposes batches with an idempotency key."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 from support.log.conditional_batches import batch, in_one_round, message, outcome, put, running, submit
 
 from lanyinglog.errors import KeyReused
@@ -16,7 +15,7 @@ KEY = b"k" * 16
 
 
 def keyed(one):
-    return replace(one, idempotency_key=KEY)
+    return structs.replace(one, idempotency_key=KEY)
 
 
 def adding(amount):

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 from raft.cluster import WALL_NS, LogCluster, batch
 
 from lanyinglog.log import loop as loop_module
@@ -79,7 +78,7 @@ def test_an_answer_leaves_when_its_write_has_ended_unless_a_snapshot_has_replace
     writes = follower.heard()
     assert writes is not None
     assert not follower.step(leader.now, WALL_NS).messages
-    assert not follower.answers(replace(writes, install=()))
+    assert not follower.answers(structs.replace(writes, install=()))
     (answer,) = follower.answers(writes)
     assert isinstance(answer.message, Appended) and answer.message.success
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import errno
 import threading
-from dataclasses import replace
 
 import pytest
 import trio
+from msgspec import structs
 
 from lanyinglog.log.writer import AT_ONCE_BYTES_MAX, AT_ONCE_ROWS_MAX, QUICK_S, QUICK_WRITES_MIN, DiskWriter
 from lanyinglog.store.types import Checkpoint, Entry, EntryRecord, Trim, Writes
@@ -129,9 +129,11 @@ def test_how_long_large_writes_take_says_nothing_of_small_ones(disk: Disk) -> No
     "writes",
     [
         LARGE,
-        replace(SMALL, trim=Trim(2, 1, 1)),
-        replace(SMALL, install=[entry_of(1), entry_of(1)]),
-        replace(SMALL, checkpoint=Checkpoint(1, rows=dict.fromkeys(map(str.encode, ROWS), b""), records=[RECORD])),
+        structs.replace(SMALL, trim=Trim(2, 1, 1)),
+        structs.replace(SMALL, install=[entry_of(1), entry_of(1)]),
+        structs.replace(
+            SMALL, checkpoint=Checkpoint(1, rows=dict.fromkeys(map(str.encode, ROWS), b""), records=[RECORD])
+        ),
     ],
 )
 def test_what_may_take_long_is_never_written_in_the_loop(disk: Disk, writes: Writes) -> None:
@@ -145,7 +147,9 @@ def test_what_may_take_long_is_never_written_in_the_loop(disk: Disk, writes: Wri
 def test_an_entry_as_large_as_may_be_and_a_checkpoint_are_small_enough(disk: Disk) -> None:
     disk.earn_trust()
     assert disk.writer.write_at_once(Writes(entries=[entry_of(AT_ONCE_BYTES_MAX)]))
-    assert disk.writer.write_at_once(replace(SMALL, checkpoint=Checkpoint(1, records=[RECORD] * AT_ONCE_ROWS_MAX)))
+    assert disk.writer.write_at_once(
+        structs.replace(SMALL, checkpoint=Checkpoint(1, records=[RECORD] * AT_ONCE_ROWS_MAX))
+    )
 
 
 def test_a_failure_is_raised_inline_and_reported_from_a_thread(disk: Disk) -> None:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 
 from lanyinglog.errors import ProtocolError
 from lanyinglog.net.inline_poll import attend_alone
@@ -73,7 +72,7 @@ def test_the_fixed_form_has_every_field(message: PeerMessage) -> None:
 
 
 def test_a_refusal_stays_one() -> None:
-    refusal = replace(APPENDED, success=False)
+    refusal = structs.replace(APPENDED, success=False)
     assert (decode_usual(frame_of(refusal)), in_general(frame_of(refusal))) == (None, refusal)
 
 
@@ -100,7 +99,7 @@ def test_a_flipped_bit_is_noticed_and_a_forged_one_means_the_same_both_ways(mess
     [
         append(5, 9, 17, 4, 16, b""),
         append(5, 9, 2**63 - 1, 4, 16, b"x"),
-        replace(APPEND, entries=(entry(18, 2**63, b"x"),)),
+        structs.replace(APPEND, entries=(entry(18, 2**63, b"x"),)),
     ],
 )
 def test_both_ways_refuse_an_entry_out_of_bounds(message: Append) -> None:

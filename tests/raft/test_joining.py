@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 from raft.snapshot_cluster import SnapshotCluster
 
 from lanyinglog.machine.commands import KIND_MEMBERS, encode_entry
@@ -271,7 +270,7 @@ def test_one_empty_log_among_others_proves_nothing() -> None:
 
 def test_it_asks_all_members_and_does_not_wait_for_those_that_left() -> None:
     joining = Joining(node="n1", peers=["n2", "n3"], number=7)
-    joining.answered("n2", replace(answer(), voters=("n1", "n2", "n4"), departed=("n3",)))
+    joining.answered("n2", structs.replace(answer(), voters=("n1", "n2", "n4"), departed=("n3",)))
     assert joining.question(0).peers == ("n2", "n4")
     assert joining.missing == ["n4"]
     joining.answered("n3", answer(term=9))
@@ -332,7 +331,7 @@ def test_an_added_node_asks_a_majority_and_a_former_voter_asks_all(peers: int, w
     joining = Joining(node="new", peers=names, number=7, fresh=True)
     for name in names[:needed]:
         assert not joining.heard_enough
-        joining.answered(name, replace(answer(), votes=was_voter))
+        joining.answered(name, structs.replace(answer(), votes=was_voter))
     assert joining.heard_enough
 
 

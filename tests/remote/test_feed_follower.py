@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 from support.encoded_runs import encode_columns
 
 from lanyinglog.errors import NoLeader, ProtocolError, UnsupportedVersion
@@ -46,22 +45,24 @@ COLUMNS = in_columns(10, push(10, 12, [11, 12]).items)
 @pytest.mark.parametrize(
     "frame",
     [
-        pytest.param(replace(COLUMNS, prev=11, through=13), id="columns after a gap"),
-        pytest.param(replace(COLUMNS, prev=9, through=11), id="columns with a duplicate"),
-        pytest.param(replace(COLUMNS, through=13), id="columns with a gap"),
-        pytest.param(replace(COLUMNS, runs=1 << 31), id="columns beyond the body"),
-        pytest.param(replace(COLUMNS, columns=COLUMNS.columns[:-1]), id="columns with a run cut off"),
-        pytest.param(replace(COLUMNS, columns=COLUMNS.columns.replace(b"a\na", b"a.a")), id="a topic is missing"),
-        pytest.param(replace(COLUMNS, columns=COLUMNS.columns.replace(b"a\na", b"a\n\xff")), id="not UTF-8"),
+        pytest.param(structs.replace(COLUMNS, prev=11, through=13), id="columns after a gap"),
+        pytest.param(structs.replace(COLUMNS, prev=9, through=11), id="columns with a duplicate"),
+        pytest.param(structs.replace(COLUMNS, through=13), id="columns with a gap"),
+        pytest.param(structs.replace(COLUMNS, runs=1 << 31), id="columns beyond the body"),
+        pytest.param(structs.replace(COLUMNS, columns=COLUMNS.columns[:-1]), id="columns with a run cut off"),
+        pytest.param(
+            structs.replace(COLUMNS, columns=COLUMNS.columns.replace(b"a\na", b"a.a")), id="a topic is missing"
+        ),
+        pytest.param(structs.replace(COLUMNS, columns=COLUMNS.columns.replace(b"a\na", b"a\n\xff")), id="not UTF-8"),
         pytest.param(push(11, 12, [12]), id="a gap before it"),
         pytest.param(push(9, 11, [10, 11]), id="a duplicate"),
         pytest.param(push(10, 13, [11, 13]), id="a gap within"),
         pytest.param(push(10, 12, [11]), id="a gap at its end"),
         pytest.param(push(10, 11, [11], RUN.replace(b"a", b"b")), id="a damaged topic"),
-        pytest.param(replace(STATE, after=9), id="a state that goes back"),
-        pytest.param(replace(STATE, eras=RESTORED), id="another era without its rows"),
-        pytest.param(replace(STATE, values={}), id="no wall time"),
-        pytest.param(replace(STATE, values={**STATE.values, "view": {"members": 3}}), id="a malformed view"),
+        pytest.param(structs.replace(STATE, after=9), id="a state that goes back"),
+        pytest.param(structs.replace(STATE, eras=RESTORED), id="another era without its rows"),
+        pytest.param(structs.replace(STATE, values={}), id="no wall time"),
+        pytest.param(structs.replace(STATE, values={**STATE.values, "view": {"members": 3}}), id="a malformed view"),
         pytest.param(FeedRows(GROUPS, True, [("g", b"\x01")]), id="a malformed row"),
     ],
 )
@@ -83,9 +84,9 @@ def test_rows_take_effect_with_the_state_and_not_if_the_feed_ends_before_it():
     assert follower.tables.purged.filters == {"a": 5}
 
 
-@pytest.mark.parametrize("older", [replace(STATE, eras=RESTORED, entry=19), STATE], ids=["entry", "era"])
+@pytest.mark.parametrize("older", [structs.replace(STATE, eras=RESTORED, entry=19), STATE], ids=["entry", "era"])
 def test_an_older_state_is_refused(older):
-    follower = begin(FeedFollower("main"), replace(STATE, eras=RESTORED))
+    follower = begin(FeedFollower("main"), structs.replace(STATE, eras=RESTORED))
     with pytest.raises(NoLeader):
         begin(follower, older)
     assert (follower.applied, follower.lineage) == (20, RESTORED)
@@ -94,16 +95,16 @@ def test_an_older_state_is_refused(older):
 def test_a_restore_empties_the_ring():
     follower = begin(FeedFollower("main"))
     follower.receive(push(10, 11, [11]), 0)
-    begin(follower, replace(STATE, eras=RESTORED, entry=7, last_seq=12, after=12))
+    begin(follower, structs.replace(STATE, eras=RESTORED, entry=7, last_seq=12, after=12))
     assert (follower.last_seq, follower.applied, follower.ring.tail.holds(11)) == (12, 7, False)
 
 
 def test_frames_that_have_waited_in_a_buffer_do_not_end_a_cut_off():
     follower = begin(FeedFollower("main"))
-    follower.receive(replace(STATE, echo_us=follower.ping(0.1).sent_us), 9)
-    follower.receive(replace(STATE, echo_us=None), 9)
+    follower.receive(structs.replace(STATE, echo_us=follower.ping(0.1).sent_us), 9)
+    follower.receive(structs.replace(STATE, echo_us=None), 9)
     assert follower.is_cut_off(9)
-    follower.receive(replace(STATE, echo_us=follower.ping(9).sent_us, silent_us=1_500_000), 9.1)
+    follower.receive(structs.replace(STATE, echo_us=follower.ping(9).sent_us, silent_us=1_500_000), 9.1)
     assert not follower.is_cut_off(9.4) and follower.is_cut_off(9.5)
 
 
@@ -114,7 +115,7 @@ def test_after_a_long_outage_the_feed_begins_at_the_end():
 
 def test_an_edge_refuses_the_feed_of_a_node_below_the_floor():
     with pytest.raises(NoLeader, match="feature level 15: upgrade the nodes first"):
-        begin(FeedFollower("main"), replace(STATE, level=15))
+        begin(FeedFollower("main"), structs.replace(STATE, level=15))
 
 
 @pytest.mark.parametrize("level", [None, 15])

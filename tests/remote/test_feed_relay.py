@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import tempfile
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
+from msgspec import structs
 from remote.fed_cluster import SECRET, fed_cluster, read_all, seqs_in
 from support.prerequisites import needs
 
@@ -125,7 +125,7 @@ async def test_a_follower_gets_frames_that_it_knows_from_any_run_on(
         await cluster.publish("a", "b", "c")
         await cluster.caught_up(one)
         link = await NodeLink.open(path if is_relayed else Address("n1", 1), CREDENTIALS)
-        await link.send(replace(follow, eras=one.lineage, after=1), 1)
+        await link.send(structs.replace(follow, eras=one.lineage, after=1), 1)
         while not (frames := [one for _, one in await link.receive() if isinstance(one, Push | FeedRuns)]):
             pass
         assert [(type(one), one.prev, one.through) for one in frames] == [(kind, 1, 3)]

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 import trio
+from msgspec import structs
 from session.harness import FIRST
 from support.session.worker_scene import HEARTBEAT_MS, REQUEST, TIMEOUT_S, scene
 from trio.testing import MockClock
@@ -157,7 +156,7 @@ async def test_a_join_that_arrives_after_a_later_one_changes_nothing(mode: str, 
     """A frozen edge forwards it when it runs again."""
     async with scene(mode) as at:
         first = Work("g", "w", at.options, FIRST, 100, 1 << 20, heartbeat_ms=HEARTBEAT_MS, attempt=1)
-        worker = await at.join(work=replace(first, attempt=2))
+        worker = await at.join(work=structs.replace(first, attempt=2))
         await at.publish(b"a")
         await worker.begin(1)
         other, late = await at.join(), await at.join(work=first)
@@ -179,7 +178,7 @@ async def test_a_worker_without_attempts_is_told_to_rejoin_after_such_a_join(aut
 async def test_a_first_join_that_arrives_after_its_group_was_removed_creates_none(autojump_clock: MockClock) -> None:
     async with scene() as at:
         first = Work("g", "w", at.options, FIRST, 100, 1 << 20, heartbeat_ms=HEARTBEAT_MS, attempt=1)
-        await at.join(work=replace(first, attempt=2))
+        await at.join(work=structs.replace(first, attempt=2))
         await at.do("group_remove")
         await trio.sleep(1)
         late = await at.join(work=first)

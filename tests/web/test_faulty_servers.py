@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from itertools import chain, count, repeat
 from pathlib import Path
 from typing import Any, cast
@@ -11,6 +10,7 @@ from typing import Any, cast
 import pytest
 import trio
 from client.loopback import loopback
+from msgspec import structs
 from support.certificates import Authority
 from support.client.scripted_nodes import (
     LEADS,
@@ -392,7 +392,7 @@ def test_a_client_leaves_a_new_era_only_if_its_node_is_restored_again(clock: Vir
         return [b"\xff" * 16 if next(requests) == 1 else to_frame(Acked(9, 0, 9, False), request)]
 
     async def serve(stream: trio.SocketStream) -> None:
-        welcome = replace(WELCOME, lineage=next(lineages), node=next(names))
+        welcome = structs.replace(WELCOME, lineage=next(lineages), node=next(names))
         await node({Hello: lambda *_: [to_frame(welcome, 0)], Delay: answer})(stream)
 
     first, second = result_of(clock, "takeover", clock.serve(serve))

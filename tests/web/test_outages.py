@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
@@ -13,6 +13,7 @@ import pytest
 import trio
 from client.loopback import loopback
 from gateway.web_port import served
+from msgspec import structs
 from support.certificates import Authority
 from support.client.scripted_nodes import WELCOME, error, says
 from support.memory_service import MemoryLease, MemoryLogService
@@ -67,7 +68,7 @@ class Node:
                 await self.clock.sleep(self.frozen[1] - self.clock.now)
             for request, message in wire.receive(chunk):
                 if isinstance(message, Hello):
-                    welcome = replace(WELCOME, node=self.address, lineage=(Era(1, 1),), edge=self.is_edge)
+                    welcome = structs.replace(WELCOME, node=self.address, lineage=(Era(1, 1),), edge=self.is_edge)
                     await stream.send_all(wire.send(welcome, 0))
                 else:
                     await self._work_on(message)

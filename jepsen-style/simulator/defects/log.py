@@ -8,6 +8,8 @@ import itertools
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec import structs
+
 from lanyinglog.client.consumer.cursor import Cursor
 from lanyinglog.client.producer.accumulator import Accumulator
 from lanyinglog.client.producer.flight import FlightState, InflightBatch
@@ -78,7 +80,7 @@ def clock_in_apply() -> Sequence[Change]:
 
     def parse_by_clock(command: bytes) -> Any:
         entry = parse(command)
-        return dataclasses.replace(entry, timestamp=entry.timestamp + skew[0])
+        return structs.replace(entry, timestamp=entry.timestamp + skew[0])
 
     return [
         (StateMachine, "__init__", with_clock),
@@ -128,7 +130,7 @@ def seq_at_proposal() -> Sequence[Change]:
         given = []
         for result in results:
             if seq is not None and isinstance(result, Stored) and not result.duplicate:
-                given.append(dataclasses.replace(result, first_seq=seq))
+                given.append(structs.replace(result, first_seq=seq))
                 seq += result.count
             else:
                 given.append(result)
@@ -194,7 +196,7 @@ def torn_write_accepted() -> Sequence[Change]:
         if writes is not None and writes.checkpoint is not None:
             rows = list(writes.checkpoint.rows.items())
             torn = dataclasses.replace(writes.checkpoint, rows=dict(rows[: len(rows) // 2]))
-            self._pending_write = dataclasses.replace(writes, checkpoint=torn)
+            self._pending_write = structs.replace(writes, checkpoint=torn)
         original(self, power=power)
 
     return [(Disk, "process_died", died)]

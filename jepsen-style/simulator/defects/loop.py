@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import dataclasses
 import math
 from collections.abc import Callable, Sequence
 from typing import Any
+
+from msgspec import structs
 
 from lanyinglog.log.loop import Loop, Ready
 from lanyinglog.raft.disk_watch import DiskWatch
@@ -106,7 +107,7 @@ def forgets_the_deadline() -> Sequence[Change]:
 
 @defect("a step that sends messages forgets to settle batches", caught_by=["P9 liveness"])
 def forgets_who_was_settled() -> Sequence[Change]:
-    return _each_ready(lambda ready: dataclasses.replace(ready, settled=()) if ready.messages else ready)
+    return _each_ready(lambda ready: structs.replace(ready, settled=()) if ready.messages else ready)
 
 
 @defect("the old log continues beside the snapshot that has replaced it", caught_by=["P9 liveness"])

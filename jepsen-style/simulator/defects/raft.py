@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import dataclasses
 import math
 from collections.abc import Sequence
 from typing import Any
+
+from msgspec import structs
 
 from lanyinglog.raft import engine as engine_module
 from lanyinglog.raft import messages as messages_module
@@ -126,7 +127,7 @@ def commit_beyond_the_log() -> Sequence[Change]:
     def begin_write(self: Journal, checkpoint: Any = None) -> Writes:
         writes = original(self, checkpoint)
         state = HardState(self.hard_state.term, self.hard_state.vote, self.last_index + 8)
-        return dataclasses.replace(writes, hard_state=state)
+        return structs.replace(writes, hard_state=state)
 
     def unclamped(state: Any, writes: Writes) -> Any:
         after = advance(state, writes)
@@ -251,7 +252,7 @@ def _hard_state(change: Any) -> Sequence[Change]:
     def begin_write(self: Journal, checkpoint: Any = None) -> Writes:
         writes = original(self, checkpoint)
         state = writes.hard_state
-        return writes if state is None else dataclasses.replace(writes, hard_state=change(self, state))
+        return writes if state is None else structs.replace(writes, hard_state=change(self, state))
 
     return [(Journal, "begin_write", begin_write)]
 
@@ -337,7 +338,7 @@ def pre_votes_for_anyone() -> Sequence[Change]:
     original = Election.answer
 
     def answer(self: Election, sender: str, request: PreVoteRequest, now: float, *, leads: bool) -> PreVote:
-        request = dataclasses.replace(request, last_index=1 << 40, last_term=1 << 40)
+        request = structs.replace(request, last_index=1 << 40, last_term=1 << 40)
         return original(self, sender, request, now, leads=leads)
 
     return [(Election, "answer", answer)]

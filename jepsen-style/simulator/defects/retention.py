@@ -6,6 +6,8 @@ import dataclasses
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec import structs
+
 from lanyinglog.log.trimmer import Trimmer
 from lanyinglog.machine import retention
 from lanyinglog.machine.state_machine import StateMachine
@@ -113,7 +115,7 @@ def snapshot_in_part() -> Sequence[Change]:
 
     def fits_early(self: SnapshotSink, head: Any, chunk: Chunk) -> bool:
         if chunk.done and not fits(self, head, chunk):
-            self._head = dataclasses.replace(head, rows=self._received + len(chunk.rows))
+            self._head = structs.replace(head, rows=self._received + len(chunk.rows))
         return True
 
     answer = SnapshotSource.answer
@@ -123,7 +125,7 @@ def snapshot_in_part() -> Sequence[Change]:
         if isinstance(part, Chunk) and not part.done:
             base = self._store.base()
             entries = tuple(self._store.entries(base.first, base.first + 1, bytes_max=1 << 62))
-            return dataclasses.replace(part, done=True, entries=entries)
+            return structs.replace(part, done=True, entries=entries)
         return part
 
     return [(SnapshotSink, "_fits", fits_early), (SnapshotSource, "answer", answer_early)]

@@ -13,10 +13,10 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import replace
 
 import anyio
 import anyio.lowlevel
+from msgspec import structs
 
 from lanyinglog.client.eventloop import Alarm, NativeEvent, events
 from lanyinglog.client.network.client_state import Need
@@ -142,7 +142,7 @@ def _merge_progress(first: WireMessage, second: WireMessage) -> Push | None:
         return None
     if first.items or second.items or second.prev != first.through:
         return None
-    return replace(first, through=second.through, purged=first.purged + second.purged)
+    return structs.replace(first, through=second.through, purged=first.purged + second.purged)
 
 
 class SharedConnection(Multiplexer):

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Self
+
+from msgspec import structs
 
 from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.accumulator import Accumulator
@@ -61,14 +62,16 @@ class Pipeline:
 
     def _use_limits(self, limits: ConnectionLimits) -> None:
         batch_bytes_max = min(limits.batch_bytes_max, limits.frame_bytes_max - HEAD_BYTES_MAX)
-        self._accumulator.limits = replace(limits, batch_bytes_max=batch_bytes_max)
+        self._accumulator.limits = structs.replace(limits, batch_bytes_max=batch_bytes_max)
         self._size_window()
 
     def _use_small_batches(self, bytes_max: int | None, window: int = WINDOW) -> None:
         """Limits the batches that are made from here on. None lifts the limit."""
         limits = self._accumulator.limits
         self._accumulator.small_limits = (
-            None if bytes_max is None else replace(limits, batch_bytes_max=min(bytes_max, limits.batch_bytes_max))
+            None
+            if bytes_max is None
+            else structs.replace(limits, batch_bytes_max=min(bytes_max, limits.batch_bytes_max))
         )
         self._link_window = window
         self._size_window()

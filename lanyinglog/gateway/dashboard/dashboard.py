@@ -9,9 +9,10 @@ escaping bug. Only the console may also load images from elsewhere, for its prev
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from importlib import resources
+
+from msgspec import structs
 
 from lanyinglog.gateway.dashboard.overview import Overview
 from lanyinglog.gateway.dashboard.push_overview import new_push_overview
@@ -50,7 +51,7 @@ async def _file(response: Response, policy: dict[str, str], request: Request) ->
     members = [f"ws://{name}" for name in with_localhost(request.context.server.web_addresses())]
     policy = policy | {"connect-src": " ".join(["'self'", *members])}
     header = ("content-security-policy", "; ".join(map(" ".join, policy.items())))
-    return replace(response, headers=[*response.headers, header])
+    return structs.replace(response, headers=[*response.headers, header])
 
 
 async def _cluster(request: Request) -> Response:

@@ -17,6 +17,7 @@ from secrets import randbelow
 from typing import Any
 
 import trio
+from msgspec import structs
 
 from lanyinglog.errors import BadRequest, Busy, LanyingError, UnknownGroup, WrongLog
 from lanyinglog.format.batch import crc32c, decoded_size
@@ -143,10 +144,10 @@ async def _fetch(request: Request) -> Response | None:
     mark = MARK_MIN + randbelow(MARK_MAX - MARK_MIN + 1)
     wait_ms = int(values["wait"] * 1_000)
     asked = Fetch(name, options | filters, start, values["max"], wait_ms, mark, log, create="filters" in options)
-    asked = replace(asked, owner=request.rights.owner or None)
+    asked = structs.replace(asked, owner=request.rights.owner or None)
     if not request.rights.everywhere:  # the group may get other filters while the request waits
         readable = [*asked.options["filters"], *filter(TEXT.fits, request.rights.readable)]
-        asked = replace(asked, readable=tuple(readable[:READABLE_MAX]))
+        asked = structs.replace(asked, readable=tuple(readable[:READABLE_MAX]))
     try:
         reply = await _fetch_from_leader(request, asked)
     except LanyingError as error:
@@ -218,19 +219,19 @@ async def _fetch_from_leader(request: Request, asked: Fetch) -> Deliver | None:
     async with request.watch_disconnect(can_resume=asked.wait_ms > 0):
         while True:
             timeout = max(0, ends_at - trio.current_time()) + LEADER_WAIT_S
-            reply = await client.ask_leader(replace(asked, wait_ms=wait_ms), Deliver, timeout=timeout)
+            reply = await client.ask_leader(structs.replace(asked, wait_ms=wait_ms), Deliver, timeout=timeout)
             if reply.runs or ends_at - trio.current_time() < POLL_PAUSES_S[0]:
                 return reply
             if wait_ms:  # the leader had no room to let it wait (`session.groups.waiting_fetches`)
                 await trio.sleep_until(min(ends_at, trio.current_time() + next(pauses, POLL_PAUSES_S[-1])))
-            asked = replace(asked, create=False)
+            asked = structs.replace(asked, create=False)
             wait_ms = max(0, int((ends_at - trio.current_time()) * 1_000))
     # The block above was cancelled, because the caller has gone or because this process stops.
     is_ended_by_stop = asked.wait_ms and request.context.server.drain.is_closing
     if not is_ended_by_stop or has_closed(request.stream.socket):
         return None
     # The leader may just have given messages to the cancelled fetch. It repeats them for the same mark.
-    return await client.ask_leader(replace(asked, wait_ms=0), Deliver, timeout=LEADER_WAIT_S)
+    return await client.ask_leader(structs.replace(asked, wait_ms=0), Deliver, timeout=LEADER_WAIT_S)
 
 
 async def _check_rights(request: Request, reader: ReadableLog, name: str, options: Mapping[str, Any]) -> dict[str, Any]:

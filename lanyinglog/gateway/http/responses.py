@@ -7,6 +7,8 @@ from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from typing import Any
 
+import msgspec
+
 from lanyinglog.access.quota import OverQuota
 from lanyinglog.access.rejections import NoToken
 from lanyinglog.client.warning_sink import warnings_so_far
@@ -38,7 +40,6 @@ from lanyinglog.errors import (
     UnverifiableCondition,
     WrongLog,
 )
-from lanyinglog.fixed import fixed
 from lanyinglog.format.increments import Increment
 from lanyinglog.format.routes import AmbiguousLog
 from lanyinglog.push.webhooks.webhook import UnknownWebhook
@@ -88,8 +89,7 @@ STORES_NOTHING = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE, HT
 """Statuses after which clients retry the whole request."""
 
 
-@fixed(frozen=True, slots=True)
-class Response:
+class Response(msgspec.Struct, frozen=True):
     """An HTTP response. ``error`` is the error that it reports, if any. ``must_send`` marks a response that reports a
     completed action, and so is sent regardless of the memory budget.
     """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec import structs
 
 from lanyinglog.client.push.webhooks import Webhooks
 from lanyinglog.errors import BadRequest
@@ -40,7 +40,7 @@ async def _add(request: Request) -> Response:
     if missing := [name for name in ("name", "url", "filter") if name not in given]:
         raise BadRequest(f"a webhook needs name, url and filter, and {missing[0]} is missing")
     secret = await (await _webhooks(request)).add(**given)
-    return replace(as_json({"name": given["name"], "secret": secret}), must_send=True)
+    return structs.replace(as_json({"name": given["name"], "secret": secret}), must_send=True)
 
 
 async def _list(request: Request) -> Response:
@@ -102,7 +102,7 @@ async def _rotate(request: Request) -> Response:
     """Get a new secret for a webhook. It needs a key with --admin."""
     name = request.values[_NAME.name]
     secret = await (await _webhooks(request)).rotate(name, overlap=request.values[_OVERLAP.name])
-    return replace(as_json({"name": name, "secret": secret}), must_send=True)
+    return structs.replace(as_json({"name": name, "secret": secret}), must_send=True)
 
 
 def _done(request: Request) -> Response:

@@ -9,12 +9,12 @@ import json
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from typing import Any
 
 import trio
+from msgspec import structs
 
 from lanyinglog.access.rights import Rights
 from lanyinglog.client.producer.acks import Ack
@@ -158,7 +158,7 @@ async def _put(request: Request) -> Response:
     value, lineage = await request.read_body(ROW_BYTES_MAX), request.context.reader.lineage
     stored = await _write(request, tables.put(table, key, value), began)
     etag = Version.of(stored["last_seq"], lineage or request.context.reader.lineage).etag
-    return replace(as_json(stored), headers=[("etag", etag)])
+    return structs.replace(as_json(stored), headers=[("etag", etag)])
 
 
 async def _increment(request: Request) -> Response:
@@ -280,7 +280,7 @@ async def _drop(request: Request) -> Response:
             deleted += len(page.rows)
             if page.after is None:
                 return as_json({"deleted": deleted})
-            asked = replace(asked, after=page.after)
+            asked = structs.replace(asked, after=page.after)
     except LanyingError as error:
         if deleted:
             error.outcome = Outcome.UNKNOWN
@@ -315,7 +315,7 @@ async def _get(request: Request) -> Response:
     etag = Version.of(row.seq, lineage).etag
     response = Response(HTTPStatus.OK, row.value, BYTES, (*_INERT, ("row-seq", str(row.seq)), ("etag", etag)))
     if request.values[_FORMAT.name] == "json":
-        return replace(response, body=row_json(row, etag=etag) + b"\n", content_type=JSON)
+        return structs.replace(response, body=row_json(row, etag=etag) + b"\n", content_type=JSON)
     return response
 
 

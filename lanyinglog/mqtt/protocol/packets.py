@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from lanyinglog.fixed import fixed
+import msgspec
 
 V31, V311, V5 = 3, 4, 5
 """The protocol levels in CONNECT."""
@@ -144,8 +144,7 @@ class PacketError(Exception):
         )
 
 
-@fixed(frozen=True, slots=True)
-class PublishPacket:
+class PublishPacket(msgspec.Struct, frozen=True):
     """PUBLISH, or the will in a CONNECT. ``packet_id`` is 0 for a will and at QoS 0."""
 
     topic: str
@@ -154,7 +153,7 @@ class PublishPacket:
     packet_id: int = 0
     retain: bool = False
     dup: bool = False
-    properties: Properties = field(default_factory=dict)
+    properties: Properties = msgspec.field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,14 +177,13 @@ class ConnackPacket:
     properties: Properties = field(default_factory=dict)
 
 
-@fixed(frozen=True, slots=True)
-class AckPacket:
+class AckPacket(msgspec.Struct, frozen=True):
     """PUBACK, PUBREC, PUBREL or PUBCOMP."""
 
     type: PacketType
     packet_id: int
     reason: int = ReasonCode.SUCCESS
-    properties: Properties = field(default_factory=dict)
+    properties: Properties = msgspec.field(default_factory=dict)
 
 
 class FilterRequest(NamedTuple):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec import structs
 
 from lanyinglog.access.rejections import Expired, NoToken, Revoked
 from lanyinglog.errors import (
@@ -114,7 +114,7 @@ class Replier:
         if len(encoded) > self.packet_bytes_max:
             optional = (Property.REASON_STRING, Property.USER_PROPERTY)
             kept = {name: value for name, value in packet.properties.items() if name not in optional}
-            encoded = encode_packet(replace(packet, properties=kept), self.version or V311)
+            encoded = encode_packet(structs.replace(packet, properties=kept), self.version or V311)
         return encoded if len(encoded) <= self.packet_bytes_max else b""
 
     def explain(self, refusal: PacketError, *, unasked: bool) -> Properties:

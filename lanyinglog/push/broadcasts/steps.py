@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+
+from msgspec import structs
 
 from lanyinglog.format.notifications import created_at, user_key
 from lanyinglog.format.tables import Row
@@ -199,7 +201,7 @@ class BroadcastRun:
         for (variant, note, delayed), users in users_by_choice.items():
             number = variant if self.broadcast.has_trial else None
             wake = Wake(self.id, self.broadcast.variants[variant], tuple(users), True, number, note, delayed)
-            wake_users(changes, replace(wake, audience=audience))
+            wake_users(changes, structs.replace(wake, audience=audience))
         outcomes.save(changes)
 
     def _choose_variant(self, user: str, slot: Slot) -> int:

@@ -6,7 +6,8 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Self
 
-from lanyinglog.fixed import fixed
+import msgspec
+
 from lanyinglog.format.notifications import Notification, check_id, created_at, user_key
 from lanyinglog.push.audiences import audience_in
 from lanyinglog.push.names import ProviderQueue
@@ -21,8 +22,7 @@ TARGETS_BYTES_MAX = 48 << 10
 _AUTHORITY = re.compile(r"https?://([\w.:\[\]-]{1,260})/", re.ASCII)
 
 
-@fixed(frozen=True, slots=True)
-class Target:
+class Target(msgspec.Struct, frozen=True):
     """One registration of a user's device. ``registered`` is its timestamp, in ns.
 
     ``unread`` is for the badge of that name. A sender counts it before each attempt, so it is not stored.
@@ -62,8 +62,7 @@ class Target:
         )
 
 
-@fixed(frozen=True, slots=True)
-class SendJob:
+class SendJob(msgspec.Struct, frozen=True):
     """A message that tells a provider's senders to send one notification to some devices.
 
     ``attempt`` counts the earlier attempts for these targets. ``delayed`` says that it has been held on purpose.

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any, Self
 
-from lanyinglog.fixed import fixed
+import msgspec
+from msgspec import structs
+
 from lanyinglog.format.notifications import Notification, check_id, compact_json, created_at, user_key
 from lanyinglog.push.audiences import audience_in
 from lanyinglog.push.names import WAKE_TOPIC, shard_key
@@ -19,8 +20,7 @@ USERS_MAX = 100
 """In one message."""
 
 
-@fixed(frozen=True, slots=True)
-class Wake:
+class Wake(msgspec.Struct, frozen=True):
     """A request to wake the devices of ``users`` for one notification.
 
     ``note`` is for `why`, such as the reason for this hour or variant. ``delayed``, ``overdue`` and ``audience`` are as
@@ -82,7 +82,7 @@ def wake_users(changes: Changes, wake: Wake, *, at: float | None = None) -> None
     by_shard: dict[bytes, list[str]] = {}
     for user in wake.users:
         by_shard.setdefault(shard_key(user), []).append(user)
-    value = replace(wake, delayed=wake.delayed or at is not None).to_json()
+    value = structs.replace(wake, delayed=wake.delayed or at is not None).to_json()
     for shard, users in by_shard.items():
         for start in range(0, len(users), USERS_MAX):
             message = PushMessage(WAKE_TOPIC, compact_json(value | {"users": users[start : start + USERS_MAX]}), shard)

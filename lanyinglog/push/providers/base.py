@@ -13,7 +13,8 @@ from enum import StrEnum
 from functools import cached_property
 from typing import Any, ClassVar, Literal
 
-from lanyinglog.fixed import fixed
+import msgspec
+
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.push.http import HttpRequest, HttpResponse
 from lanyinglog.push.providers.overrides import overridden
@@ -95,13 +96,15 @@ class PushContent:
         return compact_json(self.all_fields)
 
 
-@fixed(frozen=True, slots=True)
-class Recipient:
+class Recipient(msgspec.Struct, frozen=True):
     """A device. For Web Push, ``token`` is the endpoint, and ``keys`` has ``p256dh`` and ``auth``."""
 
-    token: str = field(repr=False)
-    keys: Mapping[str, str] = field(default_factory=dict, repr=False)
+    token: str
+    keys: Mapping[str, str] = msgspec.field(default_factory=dict)
     registered_at: float = 0.0
+
+    def __repr__(self) -> str:
+        return f"Recipient(registered_at={self.registered_at!r})"  # the token and the keys are secrets
 
 
 class Verdict(StrEnum):

@@ -6,8 +6,9 @@ import hashlib
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any
+
+from msgspec import structs
 
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.notifications import compact_json
@@ -87,7 +88,7 @@ class OwnServer(Provider):
         body = compact_json(overridden(fields, content.overrides, "id", "tokens"))
         id = f"push_{hashlib.sha256(compact_json([content.id, tokens])).hexdigest()[:32]}"
         request = signed_request(self.settings["url"], id, body, self._keys, now)
-        return replace(request, response_bytes_max=RESPONSE_BYTES_MAX, response_body_s=math.inf)
+        return structs.replace(request, response_bytes_max=RESPONSE_BYTES_MAX, response_body_s=math.inf)
 
     def outcome(self, response: HttpResponse, devices: Sequence[Recipient], now: float) -> Sequence[SendResult]:
         wait_s = retry_after_s(response, now) or 0.0

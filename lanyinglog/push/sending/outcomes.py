@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Literal
+
+from msgspec import structs
 
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.send_jobs import SendJob, Target
@@ -152,7 +153,7 @@ def settle(
                 retries.setdefault((attempt, int(math.log(delay_s, 4))), []).append((now + delay_s, target))
         changes.counts[job.provider, word] += 1
     for renews_at, targets in held.items():
-        set_timer(changes, renews_at, replace(job, targets=tuple(targets), delayed=True).message())
+        set_timer(changes, renews_at, structs.replace(job, targets=tuple(targets), delayed=True).message())
     for (attempt, _), group in retries.items():
-        again = replace(job, targets=tuple(target for _, target in group), attempt=attempt, delayed=True)
+        again = structs.replace(job, targets=tuple(target for _, target in group), attempt=attempt, delayed=True)
         set_timer(changes, max(at for at, _ in group), again.message())

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+
+from msgspec import structs
 
 from lanyinglog.push import names
 from lanyinglog.push.notifications import rules
@@ -86,8 +87,8 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
         else:
             report(changes, job, target, ReceiptStatus(objection.status), objection.reason, now)
     for until, targets in held.items():
-        set_timer(changes, until, replace(job, targets=tuple(targets), delayed=True).message())
-    return job if tuple(kept) == job.targets else replace(job, targets=tuple(kept))
+        set_timer(changes, until, structs.replace(job, targets=tuple(targets), delayed=True).message())
+    return job if tuple(kept) == job.targets else structs.replace(job, targets=tuple(kept))
 
 
 def _is_outdated(job: SendJob, user: str, category: Category | None, rows: RowsByTable, now: float) -> Objection | None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from random import random
 from secrets import token_hex
+
+from msgspec import structs
 
 from lanyinglog.access.memberships import UserRooms
 from lanyinglog.access.rights import ALL, NO_RIGHTS, Rights
@@ -109,7 +110,7 @@ def welcome(session: ClientSession, request: int, hello: Hello) -> None:
     session.rights_watch = authenticator.watch(rights, session.end_rights)
     limits = ConnectionLimits(producer_window=WINDOW, subscriptions_max=context.limits.connection_subscriptions_max)
     if context.has_slow_link:
-        limits = replace(limits, batch_bytes_max=slow_link.BATCH_BYTES_MAX, producer_window=1)
+        limits = structs.replace(limits, batch_bytes_max=slow_link.BATCH_BYTES_MAX, producer_window=1)
     session.announced_eras = context.reader.announced_eras
     web, route = context.web_addresses(), context.reader.routes.get(context.reader.name)
     leader_client = context.reader.leader_client if context.remote is None else None

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from typing import Any
 
 import trio
+from msgspec import structs
 
 from lanyinglog.errors import Outcome
 from lanyinglog.format.results import Item
@@ -26,7 +26,9 @@ from lanyinglog.wire.requests import Hello, Ping, Status, Subscribe
 from support.encoded_runs import encode_columns
 
 WELCOME = Welcome(1, "evil", "twin", None, ConnectionLimits())
-TOO_OLD_WELCOME = replace(WELCOME, features=tuple(name for name in WELCOME.features if name != "small_requests"))
+TOO_OLD_WELCOME = structs.replace(
+    WELCOME, features=tuple(name for name in WELCOME.features if name != "small_requests")
+)
 LEADS: dict[str, Any] = {"role": "leader", "last_seq": 3, "peers": {}, "leader_client": None}
 Reply = Callable[[int, WireMessage], list[bytes]]
 Handler = Callable[[trio.SocketStream], Awaitable[None]]

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from itertools import count
 from typing import Any
 
 import trio
+from msgspec import structs
 from session.harness import FIRST, Client, Sessions, fill, open_sessions
 
 from lanyinglog.format.batch import encode_batch
@@ -80,7 +80,9 @@ class Scene:
     async def rejoin(self, worker: Worker, **changes: Any) -> Worker:
         [working] = worker.of(Working)
         await worker.die()
-        return await self.join(work=replace(worker.work, **{"era": working.era, "number": working.number, **changes}))
+        return await self.join(
+            work=structs.replace(worker.work, **{"era": working.era, "number": working.number, **changes})
+        )
 
     async def publish(self, *keys: bytes) -> None:
         run = encode_run("a", [OutgoingMessage(b"x", key) for key in keys])
