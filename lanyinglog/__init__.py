@@ -7,8 +7,12 @@
     with lanyinglog.sync.connect("127.0.0.1:7420") as client:       # without an event loop
         ack = client.publish("orders.eu", b"...")
 
-These names are imported when they are first used. So ``import lanyinglog`` costs nothing for programs that need no
-client, such as a node.
+Each node keeps an append-only log (``log/``) in LMDB (``store/``), and replicates it through Raft (``raft/``). A trio
+front end serves it over TCP (``session/``). All other folders support those four or stand on them, and
+docs/internals/architecture.md has a tour.
+
+The public names are imported when they are first used. So ``import lanyinglog`` costs nothing for programs that need
+no client, such as a node.
 """
 
 from __future__ import annotations

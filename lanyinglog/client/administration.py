@@ -50,7 +50,7 @@ class AdministrationCalls(ABC):
         await self._require_open()
         named = getattr(request, "log", None)
         if named is not None and self._log not in (None, named):
-            request = structs.replace(request, log=self._log)  # type: ignore[type-var]  # each message is a dataclass
+            request = structs.replace(request, log=self._log)
         return await calls.ask_leader(
             self._logs.servers(self._log or named or MAIN), request, expected, timeout=timeout
         )

@@ -160,6 +160,7 @@ class StateMachine(StateParts):
         else:
             result = BadBatch(f"malformed command of kind {kind}")
         if changes and isinstance(result, Stored) and not result.duplicate:
+            # A retry must not change the rows again, because later batches may have changed them since.
             self.change_tables(changes, result, owner_of(entry, batch_runs))
         return result
 
@@ -176,6 +177,7 @@ class StateMachine(StateParts):
         id, number, batch_runs = batch
         producer = self.producers.key_of(id, sender, is_first=number == 1)
         verdict = self.producers.verdict(producer, number)
+        # The producer's row comes first, so that an exact retry gets its ack, and only other content is refused.
         if verdict is None and idempotency_key is not None:
             verdict = self.producers.key_verdict(idempotency_key, sender)
         if verdict is not None:
@@ -202,6 +204,7 @@ class StateMachine(StateParts):
             preconditions = Preconditions.decode(body)
         except BadRequest as error:
             return error
+        # Every check precedes the first change, so that a refused transaction leaves nothing behind.
         refusal = self.groups.verdict(preconditions.settles)
         if refusal is not None:
             return refusal
@@ -246,6 +249,7 @@ class StateMachine(StateParts):
         if earlier is None and self.logs.is_active:
             earlier = self.logs.refusal([refused.topic])
         if earlier is not None:
+            # Every copy of a batch gets one answer, or a retry could be refused after its first attempt was stored.
             return earlier
         self.producers.refuse(refused, timestamp, self.level)
         return refused.refusal.error()

@@ -5,16 +5,9 @@ between half and all of the election timeout asks the others whether they would 
 if a majority would. So a node that returns from a pause or a partition does not disrupt the leader (Raft dissertation,
 9.6).
 
-A node grants a pre-vote if the requester's log is at least as up to date as its own, and the proposed term is new to
-it. It must also not be leader, and not have heard from one within the minimum timeout. A pre-vote is not binding.
-
 When a leader's process dies, its connections break at once, so there is no need to wait for the timeout. A node that
 loses its connection to the leader starts a pre-vote soon, and grants those of others. If only one connection broke, a
-majority still hears the leader and refuses. All nodes may start at the same moment, so one that grants a pre-vote
-abandons its own, and two that have asked each other break the tie deterministically.
-
-A leaderless node whose log is more up to date than the requester's starts its own pre-vote at once. So a follower that
-was resting (`flow_control`) does not delay the election by asking first.
+majority still hears the leader and refuses.
 
 Pure: time and random numbers come in as arguments.
 """
@@ -95,18 +88,29 @@ class Election:
         return PreVoteRequest(term, term + 1, journal.last_index, journal.last_term)
 
     def answer(self, sender: str, request: PreVoteRequest, now: float, *, leads: bool) -> PreVote:
+        """Grants or refuses a pre-vote. A grant is not binding, so nothing is written."""
         journal, term = self._journal, self._journal.hard_state.term
-        silent = not leads and (now < self._quick_until or now - self.contact_at >= self._timeout_s_min)
+        refusal = PreVote(term, request.next_term, granted=False)
+        has_lost_leader = now < self._quick_until or now - self.contact_at >= self._timeout_s_min
+        if leads or not has_lost_leader:
+            # The leader works, so the sender is cut off or was paused. An election would only interrupt the others.
+            return refusal
         theirs, ours = (request.last_term, request.last_index), (journal.last_term, journal.last_index)
-        grants = silent and theirs >= ours and request.next_term > term
-        if grants and request.next_term == self._asked_term and now - self._asked_at < self._quick_s:
-            grants = (theirs, sender) > (ours, self._node)
-        if grants:
-            self._asked_term = 0
-            self.deadline = max(self.deadline, now + self._quick_s)
-        elif silent and theirs < ours:
+        if theirs < ours:
+            # The sender may lack committed entries. This node asks at once instead, so that a follower which was
+            # resting (`flow_control`) does not delay the election by asking first.
             self.deadline = now
-        return PreVote(term, request.next_term, grants)
+            return refusal
+        if request.next_term <= term:
+            return refusal  # this node may have voted in that term
+        asks_too = request.next_term == self._asked_term and now - self._asked_at < self._quick_s
+        if asks_too and (theirs, sender) <= (ours, self._node):
+            # All nodes ask at once when a leader dies. If two granted each other's requests, both would give up.
+            return refusal
+        # This node abandons its own pre-vote, and leaves the sender time to win, or the two would split the vote.
+        self._asked_term = 0
+        self.deadline = max(self.deadline, now + self._quick_s)
+        return PreVote(term, request.next_term, granted=True)
 
     def count(self, sender: str, answer: PreVote) -> None:
         """Counts a response, if it belongs to this node's current pre-vote."""
@@ -116,6 +120,7 @@ class Election:
     def wins(self) -> bool:
         """Whether a majority granted the pre-vote, so that the election may start. True once per pre-vote."""
         if self._asked_term != self._journal.hard_state.term + 1:
+            # The pre-vote was abandoned, or a newer term has made its grants void.
             return False
         voters = self._membership.current.voters
         if 2 * len(self._granted & voters) <= len(voters):

@@ -83,6 +83,7 @@ class Joining:
         """Handles a member's response. The leader's also says how much of the log the node needs."""
         was_waiting = not self.heard_enough
         if answer.number != self._number or sender not in self.peers:
+            # An answer to an earlier question may be older than the promises that this node has forgotten.
             return
         self.departed |= self.peers.intersection(answer.departed)
         self.peers = self.peers.union(answer.voters) - self.departed - {self._node}
@@ -92,11 +93,13 @@ class Joining:
         if not answer.blank:
             self._listed.update(answer.voters)
         if answer.votes:
+            # A voter may have made promises, whatever its settings say.
             self._fresh = False
         newer = self._goal is None or self._goal[0] < answer.term
         if answer.leads and newer:
             self._goal = (answer.term, answer.last)
         if was_waiting and self.heard_enough:
+            # From now on, only answers to questions that are sent after step 1 count.
             self._number += 1
 
     @property
@@ -148,7 +151,9 @@ class Joining:
             return False
         is_new = not self.has_existed and all(map(self._blank.get, self.peers))
         if self._fresh or (is_new and not self.disagreeing):
+            # This node has never voted, or nothing was ever committed. So it has no entries to recover.
             return True
+        # ``reached`` counts in the log of this term's leader, so the goal must be that leader's too.
         return self._goal is not None and self._goal[0] == term and reached >= self._goal[1]
 
 

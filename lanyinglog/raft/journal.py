@@ -103,6 +103,7 @@ class Journal:
         self.last_term = self._term(self.last_index)
         self._cache_first = min(self._cache_first, index)
         if index <= self.durable_index or (self.writing and index <= self._writing_last):
+            # The removed entries are on disk, or about to be, so the next write must remove them there.
             self._truncate_from = index if self._truncate_from is None else min(index, self._truncate_from)
         self._append_from = min(self._append_from, index)
         self.durable_index = min(self.durable_index, index - 1)

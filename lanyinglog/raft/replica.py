@@ -189,6 +189,7 @@ class Replica:
         if isinstance(message, LOG_TRAFFIC):
             if self._has_left(sender):
                 return
+            # Until a joining node knows the newest term, it might acknowledge entries to a deposed leader.
             if self.joining is None or self.joining.heard_enough:
                 self._take_traffic(sender, message, now)
             return
@@ -204,6 +205,7 @@ class Replica:
         term_before = self.engine.term
         self.guard.receive(sender, message)
         if self._gave_vote(term_before):
+            # The candidate needs time to win, and a second one would split the vote.
             self.election.postpone(now)
         self._follow_members()
         if isinstance(message, (Offer, FetchChunk, Chunk)):
@@ -214,6 +216,7 @@ class Replica:
         elif isinstance(message, PreVote):
             self.election.count(sender, message)
         elif isinstance(message, TimeoutNow):
+            # Only the current leader may ask for an election without a pre-vote. A late copy would depose the next.
             if message.term == self.engine.term and sender == self.engine.leader:
                 self._campaign(now)
         self._joining_moved(now)
@@ -339,6 +342,7 @@ class Replica:
         departed = tuple(name for name in question.peers if name in members.settled.departed)
         last = self.journal.last_index
         if self._newcomers.asked(newcomer, question.number, last, self.guard.now):
+            # It has lost what it had acknowledged, which must not count for a commit.
             self.guard.forget(newcomer)
         votes = newcomer in self.guard.voters
         has_lost_log = self.joining is not None and self.joining.has_existed
@@ -351,6 +355,7 @@ class Replica:
         joining.answered(sender, answer)
         if joining.heard_enough and not heard_enough_before:
             if joining.term > 0 and joining.term >= self.engine.term:
+                # This node may have voted in that term before it lost its disk, and must not vote in it again.
                 self.engine.abstain(joining.term)
             self._ask_to_join(joining)
         self._joining_moved(now)
@@ -541,11 +546,13 @@ class Replica:
         if not self.leads or self.transferring_to is not None:
             return "this node is not the leader, or is transferring leadership"
         if self.membership.index > self.engine.commit:
+            # Majorities are sure to overlap only if the members differ by one.
             return "the last change is not committed yet"
         if self.journal.term(self.engine.commit) != self.engine.term:
             return "nothing is committed in this leader's term yet"  # the erratum demands an empty entry first
         unheard = sorted(name for name in self.guard.voters - {self.node} if not self.engine.match_index(name))
         if unheard and now - self.led_since < self.timing.election_timeout_s:
+            # A new leader can't tell yet whether a majority of the new members is up.
             return f"{', '.join(unheard)} has not answered this leader yet"
         return None
 
@@ -660,6 +667,7 @@ class Replica:
     def next_deadline(self) -> float:
         """The time at which `advance` must be called even if nothing happens."""
         if not self.engine.leads and self.engine.applied < self.engine.commit:
+            # A follower applies a backlog in slices, and the next one is due at once.
             return self.guard.now
         if self.engine.leads or self.joining is not None:
             return min(self._probe_at, self.guard.flow_control.paced_until, self.guard.notice_at)

@@ -149,9 +149,11 @@ class SnapshotSink:
         if self._part is not None or self._writing or not self._goes_beyond(head):
             return None
         if head != self._head:
+            # Rows of two snapshots must not be mixed, so the transfer begins again.
             self._head = head
             self._received, self._after, self._restart = 0, b"", True
         elif sender == self._source and now - self._asked_at < ASK_AGAIN_S:
+            # The leader repeats its offer at each rejected append, while the chunk is still on its way.
             return None
         self._source = sender
         return self._ask(offer.term, now)

@@ -350,6 +350,7 @@ class Sequencer(Generic[B]):
         if flight.state is not FlightState.SENT:
             return Advice.CONTINUE
         if isinstance(error, Conflict | UnverifiableCondition):
+            # The log has recorded this refusal and used up the number, so the producer id stays.
             self._log_replaced = False  # as in `acked`
             if flight.is_joint:
                 self.joiner.separate(list(map(self._part_of, flight.batches)), error)
@@ -360,6 +361,7 @@ class Sequencer(Generic[B]):
             self._advance()
             return Advice.CONTINUE
         if outcome is Outcome.UNKNOWN:
+            # It may be stored, so only a resend under the same number is safe (invariants 1 and 2).
             flight.taint()
             flight.state = FlightState.READY
             return Advice.LEAVE
@@ -370,6 +372,7 @@ class Sequencer(Generic[B]):
             flight.state = FlightState.READY
             return Advice.PAUSE
         if isinstance(error, BatchOutOfOrder | ProducerUnknown) and not flight.was_head:
+            # An earlier batch was not accepted. This one is in order again once that has been resent.
             flight.state = FlightState.HELD
             flight.held_at = self._sends
             return Advice.CONTINUE

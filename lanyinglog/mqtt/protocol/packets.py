@@ -170,11 +170,10 @@ class ConnectPacket:
     """Mosquitto's mark of a bridge below version 5. It asks for No Local and Retain As Published in all filters."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConnackPacket:
+class ConnackPacket(msgspec.Struct, frozen=True):
     reason: int = ReasonCode.SUCCESS
     session_present: bool = False
-    properties: Properties = field(default_factory=dict)
+    properties: Properties = msgspec.field(default_factory=dict)
 
 
 class AckPacket(msgspec.Struct, frozen=True):
@@ -211,14 +210,13 @@ class UnsubscribePacket:
     properties: Properties = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class SubackPacket:
+class SubackPacket(msgspec.Struct, frozen=True):
     """SUBACK or UNSUBACK, with a reason code for each filter. In SUBACK, 0 to 2 is the granted QoS."""
 
     type: PacketType
     packet_id: int
     reasons: tuple[int, ...]
-    properties: Properties = field(default_factory=dict)
+    properties: Properties = msgspec.field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,10 +226,9 @@ class PingPacket:
     type: PacketType = PacketType.PINGREQ
 
 
-@dataclass(frozen=True, slots=True)
-class DisconnectPacket:
+class DisconnectPacket(msgspec.Struct, frozen=True):
     reason: int = ReasonCode.SUCCESS
-    properties: Properties = field(default_factory=dict)
+    properties: Properties = msgspec.field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

@@ -114,7 +114,7 @@ class _GroupWorker:
             if (subscriber := self._next_subscriber()) is None:  # another subscription has used the room meanwhile
                 put_back(jobs, job)
                 continue
-            self.ready[subscriber] = self.ready.pop(subscriber)
+            self.ready[subscriber] = self.ready.pop(subscriber)  # moves it to the end of the line
             message = OutboundMessage(job.seq, job.timestamp, job.topic, job.key, job.headers, job.payload)
             subscriber.send_shared(self.group, message, _HeldJob(job, self.subscribers[subscriber]))
 
