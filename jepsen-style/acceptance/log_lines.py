@@ -50,8 +50,8 @@ def _line(rng: random.Random, number: int) -> bytes:
 
 
 def as_file(lines: list[bytes]) -> bytes:
-    """A file with these lines."""
-    return b"".join(line + b"\n" for line in lines)
+    """A file with these lines. They end with CRLF, so that a line keeps a CR of its own."""
+    return b"".join(line + b"\r\n" for line in lines)
 
 
 def first_difference(expected: list[bytes], found: list[bytes]) -> str | None:

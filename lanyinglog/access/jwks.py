@@ -11,7 +11,6 @@ import jwt
 from lanyinglog.access.tokens import algorithm_of, check_public, public_pem
 from lanyinglog.errors import BadRequest
 from lanyinglog.machine.tokens.signers import Signer, checked_signers
-from lanyinglog.text.text_files import why_not_json
 
 
 def read_jwks(content: bytes) -> tuple[Signer, ...]:
@@ -22,7 +21,7 @@ def read_jwks(content: bytes) -> tuple[Signer, ...]:
     try:
         document = json.loads(content)
     except (ValueError, RecursionError) as error:
-        raise BadRequest(f"the JWKS is not JSON: {why_not_json(content, error)}") from None
+        raise BadRequest(f"the JWKS is not JSON: {error}") from None
     if not isinstance(document, dict):
         raise BadRequest("a JWKS is a JSON object with a list named keys")
     if isinstance(document.get("jwks_uri"), str):

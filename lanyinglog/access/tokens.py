@@ -175,10 +175,6 @@ def _stray_characters(token: str) -> str | None:
     found = _NO_PART_OF_A_TOKEN.search(token)
     if found is None:
         return None
-    if token.startswith(("\ufeff", "\xef\xbb\xbf")):  # headers are read as Latin-1
-        return "it begins with a byte order mark (BOM): save its file as UTF-8 without BOM"
-    if token.startswith(("\xff\xfe", "\xfe\xff")) or "\0" in token:
-        return "it is in UTF-16: save its file as UTF-8"
     if token.lower().startswith("bearer "):
         return "it begins with Bearer, which is not part of the token"
     what = _CHARACTERS.get(found[0], f"the character U+{ord(found[0]):04X}")

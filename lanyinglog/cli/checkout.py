@@ -46,6 +46,7 @@ _IMPORTS = (
     "structlog",
     "trio",
     "tzdata",
+    "webencodings",
     "wsproto",
     "zstandard",
 )

@@ -6,9 +6,10 @@ import os
 import re
 import select
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any
 
 import click
@@ -23,6 +24,7 @@ from lanyinglog.format.routes import MAIN
 from lanyinglog.platforms import IS_POSIX
 from lanyinglog.text import values
 from lanyinglog.text.escaping import visible, visible_json
+from lanyinglog.text.text_files import LineRecoder, NotText
 
 BLOCK_BYTES = 1 << 19
 """The most bytes per read. A block as large as the maximum message could contain an oversized line, and every line's
@@ -47,21 +49,15 @@ def parse_headers(_ctx: click.Context, param: click.Parameter, value: tuple[str,
 
 
 def read_payload(payload_max: int) -> bytes:
-    """Reads all of standard input, and returns it without a newline at its end. Raises `BadBatch` if that is more than
-    ``payload_max`` bytes.
-    """
+    """Reads all of standard input. Raises `BadBatch` if that is more than ``payload_max`` bytes."""
     pieces: list[bytes] = []
     size = 0
-    while size <= payload_max + 2:  # the final newline may be CR LF, and does not count
-        piece = read_block(stdio.STDIN)
-        if not piece:
-            break
+    while piece := read_block(stdio.STDIN):
         pieces.append(piece)
         size += len(piece)
-    payload = stdio.without_final_newline(b"".join(pieces))
-    if len(payload) > payload_max:
-        raise too_long("standard input", size, payload_max, ended=False)
-    return payload
+        if size > payload_max:
+            raise too_long("standard input", size, payload_max, ended=False)
+    return b"".join(pieces)
 
 
 def read_block(descriptor: int, check: Callable[[], None] = lambda: None) -> bytes:
@@ -82,6 +78,18 @@ def read_block(descriptor: int, check: Callable[[], None] = lambda: None) -> byt
         if descriptor == stdio.STDIN:
             error.filename = "standard input"
         raise
+
+
+def recoded(blocks: Iterable[bytes]) -> Iterator[tuple[bytes, int]]:
+    """Yields the ``blocks`` of a file of lines as `LineRecoder` converts them, each with its size before. Raises
+    `BadBatch`.
+    """
+    recoder = LineRecoder()
+    try:
+        for block in chain(blocks, [b""]):
+            yield recoder.recode(block), len(block)
+    except NotText as error:
+        raise BadBatch(str(error)) from None
 
 
 def too_long(what: str, size: int, payload_max: int, *, ended: bool) -> BadBatch:

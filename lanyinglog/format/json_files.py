@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 from collections.abc import Iterable, Iterator
 
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.json_lines import DECODER, LINE_BYTES_MAX, ForeignObject, Parsed, from_line, from_row
-from lanyinglog.text.text_files import decode, is_blank
+from lanyinglog.text.text_files import decode
 
 ARRAY_BYTES_MAX = LINE_BYTES_MAX
 """An array is parsed whole, in memory."""
@@ -36,15 +35,14 @@ class JsonFile:
         """
         for line in lines:
             self._number += 1
-            if self._is_array is None and not is_blank(line):
-                self._is_array = line.removeprefix(codecs.BOM_UTF8).lstrip().startswith(b"[")
+            if self._is_array is None and line.strip():
+                self._is_array = line.lstrip().startswith(b"[")
                 self._array += b"\n" * min(self._number - 1, ARRAY_BYTES_MAX)  # so that errors name the right line
-                line = line.removeprefix(codecs.BOM_UTF8) if self._is_array else line
             if self._is_array:
                 self._array += line + b"\n"
                 if len(self._array) > ARRAY_BYTES_MAX:
                     raise BadBatch(f"a JSON array may have {ARRAY_BYTES_MAX >> 20} MiB; for more, {_AS_LINES}")
-            elif not is_blank(line):
+            elif line.strip():
                 yield f"line {self._number}", from_line(line, self._number, as_payload=self._as_payload)
 
     def end(self) -> list[Located]:

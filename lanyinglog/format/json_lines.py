@@ -25,7 +25,7 @@ from lanyinglog.format.batch import Message
 from lanyinglog.format.content import CONTENT_TYPE, JSON
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.format.tables import Change, Row
-from lanyinglog.text.text_files import decode
+from lanyinglog.text.text_files import NotText, decode
 
 LINE_BYTES_MAX = 8 << 20
 """Enough for the largest message, even if each of its bytes becomes six characters."""
@@ -148,16 +148,17 @@ def from_line(line: bytes, number: int, *, as_payload: str = "make it the value 
     ``as_payload`` is the caller's way to publish a line as it is.
     """
     try:
-        # json would take a first line in UTF-16, and then no other, because lines end with one byte
-        return from_row(_line_value(decode(line)))
+        return from_row(_line_value(line))
     except ValueError as error:
         hint = f". To publish the line as it is, {as_payload}" if isinstance(error, ForeignObject) else ""
         raise BadBatch(f"line {number} is not a message: {error}{hint}".replace("?. ", "? ")) from error
 
 
-def _line_value(text: str) -> object:
+def _line_value(line: bytes) -> object:
     try:
-        value = DECODER.decode(text)
+        value = DECODER.decode(text := decode(line))
+    except NotText as error:
+        raise ValueError(f"it {error.flaw}") from None
     except (ValueError, RecursionError) as error:
         if _ARRAY.match(text):
             raise ValueError(f"it begins a JSON array; {_ONE_A_LINE}") from error
@@ -256,7 +257,7 @@ def change_from_line(table: str, line: bytes, number: int) -> Change:
     and its fault.
     """
     try:
-        row = _line_value(decode(line))
+        row = _line_value(line)
         if not isinstance(row, dict):
             raise ValueError("it is not a JSON object")
         for name in sorted(row.keys() - {"key", "value", "value_b64", "headers", "seq", "timestamp", "time"}):

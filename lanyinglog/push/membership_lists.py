@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from itertools import chain, islice, pairwise
+from itertools import chain, pairwise
 from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.rooms import check_role, check_room, check_user
 from lanyinglog.push import spreadsheets
-from lanyinglog.push.broadcasts.user_lists import decode_list, parse_user_list
-from lanyinglog.push.spreadsheets import FORMATTED_ID, HEAD_ROWS, NO_VALUE, ROUNDED_ID, ROW_TITLE, Line, title_of
+from lanyinglog.push.broadcasts.user_lists import open_list, parse_user_list
+from lanyinglog.push.spreadsheets import FORMATTED_ID, NO_VALUE, ROUNDED_ID, Line, title_of
 
 _TITLES = {"room": ("room", "roomid", "roomname", "房间", "房間"), "role": ("role", "角色")}
 _CLASS_TITLES = ("class", "班级", "班級")
@@ -44,9 +44,8 @@ def parse_membership_list(
     Columns are named by their titles. An empty title says that there is no such column. With ``needs_rooms``, a column
     of classes stands in for one of rooms.
     """
-    text = decode_list(content, encoding)
-    lines = spreadsheets.lines_of(spreadsheets.split_lines(text), spreadsheets.separator_of(text))
-    head, named = list(islice(lines, HEAD_ROWS)), {"room": room_column, "role": role_column}
+    sheet = open_list(content, encoding)
+    head, named = sheet.head, {"room": room_column, "role": role_column}
     cells_by_title = {title_of(cell): cell for _, cells in head for cell in cells}
     if needs_rooms and room_column is None and cells_by_title.keys().isdisjoint(_TITLES["room"]):
         named["room"] = next(filter(None, map(cells_by_title.get, _CLASS_TITLES)), None)
@@ -55,29 +54,30 @@ def parse_membership_list(
         if missing := room_column or role_column:
             raise BadRequest(f"no header has the column {missing!r:.99}")
         return _only_users(content, head, column=column, header=header, encoding=encoding)
-    (header_line, titles), places = found
-    places["user"] = _user_column(found[0], places, column)
+    header_row, places = found
+    titles = header_row[1]
+    free = [at for at in range(len(titles)) if at not in places.values()]
+    if not column:  # rooms or roles that an option ignores are no users either
+        free = [at for at in free if title_of(titles[at]) not in chain(*_TITLES.values())]
+    places["user"] = spreadsheets.user_column(header_row, free, column)
     roles: dict[tuple[str | None, str], str | None] = {}
-    for number, cells in chain(head, lines):
-        if number > header_line and cells != titles:  # also the header of a joined file
-            try:
-                room, user, role = _membership(cells, len(titles), places)
-                if roles.setdefault((room, user), role) != role:
-                    raise BadRequest(f"{user!r} is listed twice, with different roles")
-            except BadRequest as error:
-                raise BadRequest(f"line {number}: {error.message}") from None
+    for number, cells in sheet.below(header_row):
+        try:
+            room, user, role = _membership(cells, len(titles), places)
+            if roles.setdefault((room, user), role) != role:
+                raise BadRequest(f"{user!r} is listed twice, with different roles")
+        except BadRequest as error:
+            raise BadRequest(f"line {number}: {error.message}") from None
     if not roles:
         raise BadRequest("it lists no user")
     warnings = []
     if ignored := ", ".join(repr(title) for at, title in enumerate(titles) if title and at not in places.values()):
         warnings.append(f"users are read from the column {titles[places['user']]!r:.99}; ignored: {ignored:.300}")
-    if formatted := next((name for names in roles for name in names if name and FORMATTED_ID.fullmatch(name)), None):
+    if formatted := next((room for room, _ in roles if room and FORMATTED_ID.fullmatch(room)), None):
         warnings.append(f"{formatted!r} is taken as written: if a spreadsheet has formatted it, export text")
     spelt = sorted({role for role in roles.values() if role}, key=str.lower)
     if twins := next((pair for pair in pairwise(spelt) if pair[0].lower() == pair[1].lower()), None):
         warnings.append(f"{twins[0]!r} and {twins[1]!r} are different roles")
-    if encoding is None and (chinese := spreadsheets.as_gbk_by_chance(content)):
-        warnings.append(f"it is read as UTF-8, but may be GBK for {chinese!r:.99}: if so, say --encoding gbk")
     return MembershipList(roles, warnings)
 
 
@@ -94,21 +94,6 @@ def _header(head: Sequence[Line], named: dict[str, str | None]) -> tuple[Line, d
                 raise BadRequest(f"line {number}: which of {listed:.300} has the {kind}s? Name it with --{kind}-column")
         return (number, cells), {kind: found[0] for kind, found in places.items() if found}
     return None
-
-
-def _user_column(header: Line, taken: dict[str, int], column: str | None) -> int:
-    number, titles = header
-    others = {at: title for at, title in enumerate(titles) if title and at not in taken.values()}
-    found = (
-        [at for at in others if title_of(others[at]) == title_of(column)]
-        if column
-        else spreadsheets.user_columns(others)
-    )
-    may_be_row = not column and len(others) > 1 and any(ROW_TITLE.fullmatch(title_of(others[at])) for at in found)
-    if len(found) != 1 or may_be_row:
-        listed = ", ".join(map(repr, titles))
-        raise BadRequest(f"line {number}: which of the columns {listed:.300} has the users? Name it with --column")
-    return found[0]
 
 
 def _membership(cells: list[str], width: int, places: dict[str, int]) -> tuple[str | None, str, str | None]:

@@ -1,8 +1,7 @@
-"""Decodes the text that users save: settings, keys, certificates and JSON Lines.
+"""Decodes the text that users save: lists, JSON Lines, settings, keys and certificates.
 
-Text is UTF-8, with or without a byte order mark. Other encodings are refused by name: Windows PowerShell writes UTF-16,
-older editors write a code page, and a guess at the code page would change the text. No error quotes a file's content,
-because that may be a key.
+A byte order mark of UTF-8 or UTF-16 decides the encoding. Without one it is the named encoding, or else UTF-8. Nothing
+is guessed from the content. No error quotes a file's content, because that may be a key.
 """
 
 from __future__ import annotations
@@ -11,63 +10,96 @@ import codecs
 import re
 from pathlib import Path
 
+import webencodings
+
 from lanyinglog.errors import ConfigError
 
 FILE_BYTES_MAX = 1 << 20
 """For settings and keys. A path such as /dev/zero must not fill the memory."""
 
-# The mark of UTF-32 LE begins with that of UTF-16 LE. Without a mark, ASCII characters show by their zero bytes.
-_WIDE_ENCODINGS = (
-    ("UTF-32", re.compile(rb"\xff\xfe\0\0|\0\0\xfe\xff|(?:[\t-~]\0\0\0){2}|(?:\0\0\0[\t-~]){2}")),
-    ("UTF-16", re.compile(rb"\xff\xfe|\xfe\xff|(?:[\t-~]\0){2}|(?:\0[\t-~]){2}|\0[\t-~]\0\Z")),
-)
+# Programs say GBK for its superset too. Python's incremental utf-16 demands a mark, which is gone when it is called.
+_CODECS = {"gb2312": "gb18030", "gbk": "gb18030", "utf-16": "utf-16-le"}
 _PEM_LABEL = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----")
 _RANDOM_TEXT = re.compile(
     r"(?:[0-9a-fA-F]{32}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[A-Za-z0-9+/]{20}={1,2})\s*\Z"
 )
 
 
-def decode(content: bytes) -> str:
-    """``content`` as text, without a byte order mark. `ValueError` names the encoding, and what to do."""
-    if wide := _wide_encoding(content):
-        raise ValueError(f"it is {wide}: save it as UTF-8")
-    content = content.removeprefix(codecs.BOM_UTF8)
-    try:
-        return content.decode()
-    except UnicodeDecodeError as error:
-        if content.startswith(b"\x1f\x8b"):
-            raise ValueError("it is compressed with gzip: decompress it first") from None
-        line = content.count(b"\n", 0, error.start) + 1
-        column = error.start - content.rfind(b"\n", 0, error.start)
-        where = f"line {line}, byte {column}" if b"\n" in content else f"byte {column}"
-        raise ValueError(f"it is not UTF-8 (at {where}), perhaps Windows-1252 or GBK: save it as UTF-8") from None
+class NotText(ValueError):
+    """Says which line of a file can't be decoded. ``flaw`` is the message without the line."""
+
+    def __init__(self, line: int, flaw: str) -> None:
+        super().__init__(f"line {line} {flaw}")
+        self.flaw = flaw
 
 
-def is_blank(line: bytes) -> bool:
-    """Whether ``line`` holds only whitespace, after an optional byte order mark."""
-    return not line.removeprefix(codecs.BOM_UTF8).strip()
+class TextDecoder:
+    """Decodes a file block by block. `NotText` names the line that is not text, and ends with the ``remedy``.
 
+    ``encoding`` is one of Python's names. Those of webencodings lack ``cp936`` and others.
+    """
 
-def why_not_json(body: bytes, error: Exception) -> str:
-    """Describes an ``error`` of `json.loads`, naming the encoding if that is the cause."""
-    if isinstance(error, UnicodeDecodeError):
+    def __init__(self, encoding: str | None = None, remedy: str = "save it as UTF-8", errors: str = "strict") -> None:
+        self._named = webencodings.UTF8 if encoding is None else _encoding_named(encoding)
+        self._decoder = webencodings.IncrementalDecoder(self._named, errors)
+        self._remedy = remedy
+        self._line_feeds = self._returns = 0
+
+    def decode(self, block: bytes, *, final: bool = False) -> str:
         try:
-            decode(body)
-        except ValueError as cause:
-            return str(cause)
-    return str(error)
+            text: str = self._decoder.decode(block, final)
+        except UnicodeDecodeError as error:
+            encoding = self._decoder.encoding
+            line = self._line_after(encoding.codec_info.decode(error.object[: error.start], "replace")[0])
+            raise NotText(line, f"is not {encoding.name.upper()}: {self._remedy}") from None
+        if self._takes_any_bytes():
+            return text
+        # UTF-32 passes for UTF-16, and UTF-16 without a mark for UTF-8, but each then has NUL characters.
+        if "\0" in text:
+            line = self._line_after(text.partition("\0")[0])
+            raise NotText(line, f"has a NUL character, as in UTF-32, unmarked UTF-16 or a binary file: {self._remedy}")
+        self._line_after(text)
+        return text
+
+    def _takes_any_bytes(self) -> bool:
+        return False
+
+    def _line_after(self, text: str) -> int:
+        """Counts the line ends of ``text``, and returns the number of the line in which it ends."""
+        self._line_feeds += text.count("\n")
+        self._returns += text.count("\r")
+        return 1 + (self._line_feeds or self._returns)
 
 
-def _wide_encoding(content: bytes) -> str | None:
-    return next((name for name, pattern in _WIDE_ENCODINGS if pattern.match(content)), None)
+class LineRecoder(TextDecoder):
+    """Drops the byte order mark of a file of lines, and turns UTF-16 into UTF-8. All other bytes stay as they are."""
+
+    def __init__(self) -> None:
+        super().__init__("latin-1", errors="surrogateescape")  # Latin-1 has a character for each byte
+
+    def recode(self, block: bytes) -> bytes:
+        """Converts the next ``block``. An empty one ends the file."""
+        # The decoder waits for three bytes, which would hold back a shorter first line of a pipe.
+        is_short_line = self._decoder.encoding is None and len(block) < 3 and block.endswith(b"\n")
+        text = self.decode(block, final=not block or is_short_line)
+        return text.encode("latin-1" if self._decoder.encoding is self._named else "utf-8", "surrogateescape")
+
+    def _takes_any_bytes(self) -> bool:
+        return self._decoder.encoding in (self._named, webencodings.UTF8)
 
 
-def invisible_bytes(secret: bytes) -> str | None:
-    """Describes a byte order mark or wide encoding that an editor gave ``secret``. None if there is neither."""
-    if secret.startswith(codecs.BOM_UTF8):
-        return "begins with a UTF-8 byte order mark (BOM)"
-    wide = _wide_encoding(secret)
-    return None if wide is None else f"is {wide}"
+def _encoding_named(name: str) -> webencodings.Encoding:
+    try:
+        "".encode(name)  # unlike a lookup, this refuses codecs such as base64
+        codec = codecs.lookup(name).name
+    except (LookupError, ValueError):
+        raise ValueError(f"{name!r:.40} is no encoding, such as gbk, big5, shift_jis or windows-1252") from None
+    return webencodings.Encoding(name, codecs.lookup(_CODECS.get(codec, codec)))
+
+
+def decode(content: bytes) -> str:
+    """The text of a whole file. Raises `ValueError`."""
+    return TextDecoder().decode(content, final=True)
 
 
 def unreadable(path: object, error: OSError) -> str:
@@ -80,14 +112,6 @@ def unreadable(path: object, error: OSError) -> str:
 
 def read_text(path: Path, bytes_max: int = FILE_BYTES_MAX) -> str:
     """The text of a small file, with ``\\n`` at the end of lines. `ConfigError`."""
-    content = _read(path, bytes_max)
-    try:
-        return decode(content).replace("\r\n", "\n").replace("\r", "\n")
-    except ValueError as error:
-        raise ConfigError(f"cannot read {path}: {error}") from None
-
-
-def _read(path: Path, bytes_max: int = FILE_BYTES_MAX) -> bytes:
     try:
         with path.open("rb") as file:
             content = file.read(bytes_max + 1)
@@ -95,22 +119,20 @@ def _read(path: Path, bytes_max: int = FILE_BYTES_MAX) -> bytes:
         raise ConfigError(unreadable(path, error)) from None
     if len(content) > bytes_max:
         raise ConfigError(f"{path} has more than {bytes_max:,} bytes: is it the right file?")
-    return content
+    try:
+        return decode(content).replace("\r\n", "\n").replace("\r", "\n")
+    except ValueError as error:
+        raise ConfigError(f"cannot read {path}: {error}") from None
 
 
 def read_pem(path: Path, label: str) -> str:
     """The text of a PEM file with a ``label``, such as ``PRIVATE KEY``. `ConfigError` says what it holds instead."""
-    return decode_pem(_read(path), label, name=str(path))
+    return check_pem(read_text(path), label, name=str(path))
 
 
-def decode_pem(content: bytes, label: str, *, name: str) -> str:
-    """The text of ``content``, which must be PEM with a ``label``. `ConfigError` says what the file ``name`` holds
-    instead.
-    """
+def check_pem(text: str, label: str, *, name: str) -> str:
+    """Returns ``text``, which must be PEM with a ``label``. `ConfigError` says what the file ``name`` holds instead."""
     try:
-        if re.match(rb"\x30(?:[\x81-\x83]|.\x30\x05|.\x02\x01|.\x30\x13)", content, re.DOTALL):
-            raise ValueError("it is binary (DER or PKCS #12): convert it to PEM with openssl")
-        text = decode(content)
         _check_pem(text, label)
     except ValueError as error:
         raise ConfigError(f"{name} is not a valid {label.lower()}: {error}") from None

@@ -43,8 +43,8 @@ def test_the_largest_message_fits_in_a_line() -> None:
         (b"x", "invalid or incomplete JSON"),
         (b"[" * 100_000, "invalid or incomplete JSON"),
         (b"{", "; write one object a line"),
-        ('{"payload": "é"}'.encode("cp1252"), "it is not UTF-8 (at byte 14)"),
-        ('{"payload": "x"}'.encode("utf-16"), "it is UTF-16: save it as UTF-8"),
+        ('{"payload": "é"}'.encode("cp1252"), "it is not UTF-8: save it as UTF-8"),
+        ('{"payload": "x"}'.encode("utf-16-le"), "it has a NUL character"),
         (b"1", "it is not a JSON object"),
         (b"[\r", "it begins a JSON array"),
         (b'[{"payload": "x"}]', "it is a JSON array"),
@@ -109,6 +109,17 @@ def test_a_line_that_is_no_message_ends_it_behind_those_before(cluster: Cluster)
     assert "line 2" in ended.err
     without = run("publish", "--json", "-", "--server", cluster.server, stdin=b'{"payload": "x"}\n')
     assert (without.code, "line 1 is not a message: it has no topic" in without.err) == (1, True)
+
+
+def test_lines_in_utf_16_are_published_and_loaded(cluster: Cluster) -> None:
+    lines = '{"payload": "上"}\r\n{"payload": "b"}\r\n'  # one byte of 上 is that of LF
+    done = run("publish", "wide", "--json", "-", "--server", cluster.server, stdin=lines.encode("utf-16"))
+    assert (done.code, done.rows[0]["acknowledged"]) == (0, 2)
+    row = '{"key": "k", "value": "上"}\r\n'.encode("utf-16")
+    assert run("table", "load", "wide", "-", "--server", cluster.server, stdin=row).code == 0
+    with lanyinglog.sync.connect(cluster.server) as client:
+        assert [message.text for message in client.history("wide").messages] == ["上", "b"]
+        assert client.table("wide").get("k").value == "上".encode()
 
 
 def test_own_objects_are_sent_to_the_option_that_takes_them(cluster: Cluster) -> None:

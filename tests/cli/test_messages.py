@@ -24,8 +24,8 @@ STATUS_KEYS = {
 
 def test_a_file_comes_back_byte_for_byte(cluster: Cluster, tmp_path: Path) -> None:
     source = random.Random(1)
-    lines = [source.randbytes(source.randrange(120)).replace(b"\n", b"") for _ in range(3_000)]
-    lines += [b"", b"\r", "订单".encode(), b"x" * 300_000, b"the end"]
+    lines = [source.randbytes(source.randrange(120)).replace(b"\n", b"").rstrip(b"\r") for _ in range(3_000)]
+    lines += [b"", b"\r.", "订单".encode(), b"x" * 300_000, b"the end"]
     file = tmp_path / "lines"
     file.write_bytes(b"\n".join(lines) + b"\n")
     ending = run("publish", "bytes", "--file", str(file), "--server", cluster.server).rows[-1]
@@ -44,7 +44,9 @@ def test_a_file_comes_back_byte_for_byte(cluster: Cluster, tmp_path: Path) -> No
         pytest.param(b"a\nb", [b"a", b"b"], id="ends without one"),
         pytest.param(b"\n\n", [b"", b""], id="empty lines"),
         pytest.param(b"", [], id="nothing"),
-        pytest.param(b"a\r\n\xff\n", [b"a\r", b"\xff"], id="no text"),
+        pytest.param(b"a\r\r\n\xff\0\n", [b"a\r", b"\xff\0"], id="no text"),
+        pytest.param("a\r\né\r\n".encode("utf-8-sig"), [b"a", "é".encode()], id="from Excel"),
+        pytest.param("a\r\né\r\n".encode("utf-16"), [b"a", "é".encode()], id="from PowerShell"),
     ],
 )
 def test_standard_input_is_read_line_by_line(cluster: Cluster, given: bytes, lines: list[bytes]) -> None:
@@ -57,11 +59,11 @@ def test_standard_input_is_read_line_by_line(cluster: Cluster, given: bytes, lin
 
 def test_a_message_in_json_has_all_its_fields(cluster: Cluster) -> None:
     run("publish", "json.text", "héllo", "--key", "k", "--header", "a=b=c", "--server", cluster.server)
-    run("publish", "json.bytes", "--file", "-", "--server", cluster.server, stdin=b"\xff\xfe\n")
+    run("publish", "json.bytes", "--file", "-", "--server", cluster.server, stdin=b"\xff\xff\n")
     text, binary = run("subscribe", "json.*", "--from", "first", "--until", "last", "--server", cluster.server).rows
     assert set(text) == {"seq", "timestamp", "time", "topic", "key", "headers", "payload"}
     assert (text["topic"], text["key"], text["headers"], text["payload"]) == ("json.text", "k", {"a": "b=c"}, "héllo")
-    assert binary["payload_b64"] == "//4=" and "payload" not in binary
+    assert binary["payload_b64"] == "//8=" and "payload" not in binary
     assert binary["seq"] > text["seq"] and binary["timestamp"] > text["timestamp"]
 
 

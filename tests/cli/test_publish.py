@@ -33,21 +33,12 @@ def payloads(cluster: Cluster, topic: str) -> list[bytes]:
         return [message.payload for message in messages]
 
 
-@pytest.mark.parametrize(
-    ("given", "payload"),
-    [
-        pytest.param(b"hi\n", b"hi", id="a line"),
-        pytest.param(b"hi", b"hi", id="no newline"),
-        pytest.param(b"a\nb\n\n", b"a\nb\n", id="lines"),
-        pytest.param(b"", b"", id="nothing"),
-        pytest.param(b"\xff\x00\r\n", b"\xff\x00\r", id="no text"),
-    ],
-)
-def test_a_dash_is_standard_input_as_one_message(cluster: Cluster, given: bytes, payload: bytes) -> None:
+@pytest.mark.parametrize("given", [b"hi\n", b"hi", b"", b"\xef\xbb\xbfa\r\n", b"\xff\xfe\x00\n"])
+def test_a_dash_is_every_byte_of_standard_input_as_one_message(cluster: Cluster, given: bytes) -> None:
     topic = f"dash.{given.hex() or 'nothing'}"
     done = run("publish", topic, "-", "--server", cluster.server, stdin=given)
     assert (done.code, done.rows[-1]["acknowledged"]) == (0, 1)
-    assert payloads(cluster, topic) == [payload]
+    assert payloads(cluster, topic) == [given]
 
 
 def test_a_temperature_below_0_is_a_text(cluster: Cluster) -> None:
@@ -103,9 +94,9 @@ ROOM = MESSAGE_BYTES_MAX - len("large") - len(b"key") - len(pack_headers({"h": "
 LABELS = ["--key", "key", "--header", "h=v"]
 
 
-@pytest.mark.parametrize("what", [["-"], ["--file", "-"]])
-def test_the_largest_message_goes_in(cluster: Cluster, what: list[str]) -> None:
-    done = run("publish", "large", *what, *LABELS, "--server", cluster.server, stdin=b"x" * ROOM + b"\n")
+@pytest.mark.parametrize(("what", "end"), [(["-"], b""), (["--file", "-"], b"\n"), (["--file", "-"], b"\r\n")])
+def test_the_largest_message_goes_in(cluster: Cluster, what: list[str], end: bytes) -> None:
+    done = run("publish", "large", *what, *LABELS, "--server", cluster.server, stdin=b"x" * ROOM + end)
     assert (done.code, done.rows[-1]["acknowledged"]) == (0, 1)
     assert len(payloads(cluster, "large")[-1]) == ROOM
 
@@ -113,7 +104,7 @@ def test_the_largest_message_goes_in(cluster: Cluster, what: list[str]) -> None:
 @pytest.mark.parametrize(
     ("given", "words", "before"),
     [
-        pytest.param(b"x" * (ROOM + 1), f"line 1 has {ROOM + 1} bytes or more", 0, id="the last line"),
+        pytest.param(b"x" * (ROOM + 1), f"line 1 has {ROOM + 1} bytes;", 0, id="the last line"),
         pytest.param(b"a\n" + b"x" * (ROOM + 1) + b"\nb\n", f"line 2 has {ROOM + 1} bytes", 1, id="one between"),
         pytest.param(b"a\nb\n" + b"x" * (3 * ROOM), "line 3 has ", 2, id="one without end"),
     ],
@@ -129,7 +120,7 @@ def test_a_line_that_is_too_large_is_named_and_those_before_it_are_stored(
 
 
 def test_a_text_that_is_too_large_is_told_the_limit(cluster: Cluster) -> None:
-    for size in (ROOM + 2, 3 * ROOM):
+    for size in (ROOM + 1, 3 * ROOM):
         done = run("publish", "large", "-", *LABELS, "--server", cluster.server, stdin=b"x" * size)
         assert done.code == 1
         assert "standard input has" in done.err and f"at most {ROOM} are" in done.err

@@ -25,7 +25,7 @@ def read(content: bytes) -> list[bytes]:
     "text",
     [
         json.dumps(ROWS),
-        "\ufeff\n" + json.dumps(ROWS, indent=2).replace("\n", "\r\n"),
+        "\n" + json.dumps(ROWS, indent=2).replace("\n", "\r\n"),
         "\n".join(map(json.dumps, ROWS)),
     ],
 )

@@ -317,6 +317,13 @@ async def test_no_error_advises_a_retry_of_lines_that_are_stored(
     assert json.loads(body)["outcome"] == "definite" and json.loads(body)["last_line"] > 0
 
 
+async def test_lines_in_utf_16_are_all_published() -> None:
+    body = ('{"topic": "a", "payload": "上"}\r\n' * 2).encode("utf-16")  # one byte of 上 is that of LF
+    async with served(MemoryLogService()) as address:
+        status, document = await asked(address, _json("POST /v1/messages", body, "application/x-ndjson"))
+    assert (status, document["acknowledged"]) == (200, 2)
+
+
 async def test_ndjson_without_its_content_type_gets_a_hint() -> None:
     """Whoever sends a file with curl sees it work with one line, and fail with two."""
     async with served(MemoryLogService()) as address:

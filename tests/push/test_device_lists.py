@@ -43,8 +43,9 @@ def device_list(content, on_invalid=refuse, providers=None, **options):
         (PLAIN.replace(VIVO, f'="{VIVO}"').replace(",,", ",NULL,\\N").replace("zh-CN", "zh_cn"), {}),
         (
             f"id,Device Token,Platform,External ID,Locale,TZ\n1,{APPLE},iOS,anna\n2,{VIVO},,张伟,zh-CN,Asia/Shanghai",
-            {"providers": {"ios": "shop-ios", "": "vivo"}},
+            {"providers": {"ios": "shop-ios", "": "vivo"}, "column": "external_id"},
         ),
+        (PLAIN.replace(VIVO, f"'{VIVO}").replace("user", "customer_id"), {}),
     ],
 )
 def test_each_form_gives_the_same_devices(content, options):
@@ -72,7 +73,7 @@ def test_a_subscription_is_json_or_three_columns():
         (PLAIN.replace("anna", "42.0"), {}, "line 2: a spreadsheet has made the number 42.0 of the user"),
         (PLAIN.replace(VIVO, "NULL"), {}, "line 3: its token is NULL"),
         (PLAIN.replace(VIVO, "(null)"), {}, "line 3: .* stands for a missing value"),
-        (PLAIN.replace(VIVO, f"'{VIVO}"), {}, "line 3: its token begins or ends with an apostrophe"),
+        (PLAIN.replace(VIVO, f"'{VIVO}'"), {}, "line 3: its token begins or ends with an apostrophe"),
         (PLAIN.replace(APPLE, APPLE[:50]), {}, "line 2: its token has been cut"),
         (PLAIN.replace(APPLE, "xyz"), {}, "line 2: this is no device of shop-ios: an APNs token is"),
         (PLAIN.replace("vivo", "oppo"), {}, "line 3: no pusher has the provider 'oppo'"),
@@ -83,8 +84,7 @@ def test_a_subscription_is_json_or_three_columns():
         (PLAIN.replace("token", "secret"), {}, "line 1 looks like a header"),
         (f"{APPLE},fcm,anna", {}, "line 1: its user and token may be swapped"),
         (PLAIN.encode("gbk"), {}, "line 3 is not UTF-8: .* --encoding gbk"),
-        (PLAIN.replace("张伟", "毛毛").encode("gbk"), {}, "it may be UTF-8, or GBK for"),
-        (PLAIN, {"encoding": "gbk"}, "it is UTF-8"),
+        ("token,provider,customer_id,email\n", {}, "which of the columns 'customer_id', 'email' has the users"),
         (b"PK\x03\x04", {}, "it is a workbook"),
         ("user,provider,token\n", {}, "it lists no valid device"),
     ],
@@ -145,7 +145,19 @@ def test_an_inactive_row_is_left_out_and_contests_no_token(title, on, off, activ
     assert [one.user for one in listed] == ["anna"] and listed.warnings == ["rows left out as inactive: 1"]
 
 
-@pytest.mark.parametrize(("title", "cell"), [("status", "1"), ("active", ""), ("state", "Ohio"), ("设备状态", "1")])
+@pytest.mark.parametrize(
+    ("title", "cell"),
+    [
+        ("status", "1"),
+        ("active", ""),
+        ("state", "Ohio"),
+        ("设备状态", "1"),
+        ("推送状态", "1"),
+        ("通知开关", ""),
+        ("是否退订", "2"),
+        ("account_status", "0"),
+    ],
+)
 def test_an_unclear_state_is_not_guessed(title, cell):
     content = f"user,provider,token,{title}\nanna,vivo,{VIVO},{cell}"
     with pytest.raises(BadRequest, match=f"line 2: .* --active '{title}=VALUE'"):
@@ -153,10 +165,10 @@ def test_an_unclear_state_is_not_guessed(title, cell):
     assert len(list(device_list(content, active=[f"{title}=*"]))) == 1
 
 
-@pytest.mark.parametrize(("title", "cell"), [("推送状态", "1"), ("通知开关", ""), ("是否退订", "2")])
-def test_an_unclear_state_that_releases_have_imported_gets_a_warning(title, cell):
-    listed = device_list(f"user,provider,token,{title}\nanna,vivo,{VIVO},{cell}")
-    assert [one.user for one in listed] == ["anna"] and f"--active '{title}=VALUE'" in listed.warnings[0]
+def test_a_date_is_unclear_if_the_order_of_day_and_month_decides(monkeypatch):
+    monkeypatch.setattr("time.time", lambda: 1_780_272_000)  # 1 June 2026
+    with pytest.raises(BadRequest, match="line 2: is a device active if its invalid_at is '01/12/2026'"):
+        list(device_list(f"user,provider,token,invalid_at\nanna,vivo,{VIVO},01/12/2026"))
 
 
 ONESIGNAL = f"""id,identifier,language,timezone,device_type,ad_id,tags,invalid_identifier,external_user_id,timezone_id

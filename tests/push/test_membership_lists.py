@@ -10,6 +10,7 @@ from lanyinglog.push.membership_lists import parse_membership_list
     ("content", "options", "roles"),
     [
         ("李娜\n张\u3000伟\n".encode("gbk"), {"encoding": "gbk"}, {(None, "李娜"): None, (None, "张\u3000伟"): None}),
+        (b"room,Customer ID\n'07,'0042\n", {}, {("07", "0042"): None}),
         (b"anna\nben\n", {}, {(None, "anna"): None, (None, "ben"): None}),
         (b"School\n\nRole;User;Room\r\n;anna;7b\r\nx;anna;8a", {}, {("7b", "anna"): "", ("8a", "anna"): "x"}),
         (
@@ -32,6 +33,7 @@ def test_a_list_is_read(content, options, roles):
         (b"room,user\n7b,anna\n,ben\n", {}, "line 3: the room's cell is empty"),
         (b"user,role\nanna,NULL\n", {}, "missing role"),
         (b"user,role\nanna,head teacher\n", {}, "line 2: a role"),
+        (b"role,username,userIds\nstudent,anna,x\n", {}, "which of the columns 'username', 'userIds' has the users"),
         (b"room,role\n7b,x\n", {}, "has the users"),
         (b"user,role\nanna,x\n", {"room_column": "class"}, "has the rooms"),
         (b"user role\nanna teacher\n", {}, "several columns"),

@@ -1,7 +1,5 @@
 """Lists of users, as people and spreadsheets save them."""
 
-from contextlib import nullcontext
-
 import pytest
 
 from lanyinglog.errors import BadRequest
@@ -25,14 +23,11 @@ SCORED = {"anna": 0.5, "Jörg": 1200.25}
         ("sep=;\nuser;score\nanna;0,5\nJörg;1.200,25\n;\n".encode(), SCORED),
         ("user\tscore\nanna\t0,5\nJörg\t1200,25\n".encode("utf-16"), SCORED),
         (b'"Doe, Jane"\n007\n', {"Doe, Jane": None, "007": None}),
-        *(
-            (f"{titles}\nanna,x\nJörg,y\n".encode(), PLAIN)
-            for titles in ("subscriberId,email", "user_uuid,name", "external_user_id,id", "email,paid", "会员编号,姓名")
-        ),
         ("subscriberId\nanna\nJörg\n".encode(), PLAIN),
-        ("序号,用户ID,分数\n1,李明,0.9\n2,朱镕,0.2\n".encode(), CHINESE),
+        ("序号,用户,分数\n1,李明,0.9\n2,朱镕,0.2\n".encode(), CHINESE),
         ("李明\uff0c0.9\n朱镕\uff0c\uff10\uff0e\uff12\n".encode(), CHINESE),
         (b'="00123"\n"=""00124"""\n', {"00123": None, "00124": None}),
+        (b"Customer ID\n'00123\n't Hart\n", {"00123": None, "'t Hart": None}),
         ("买家会员名\nanna\nJörg\n".encode(), PLAIN),
         (b"auth0|17\nauth0|18\n", {"auth0|17": None, "auth0|18": None}),
     ],
@@ -45,7 +40,9 @@ def test_a_list_is_read_however_it_was_saved(content, users):
     ("content", "cause"),
     [
         (b"user\n", "lists no user"),
-        ("anna\nJörg\n".encode("cp1252"), "line 2.*Windows-1252"),
+        ("anna\nJörg\n".encode("cp1252"), "line 2 is not UTF-8.*--encoding"),
+        *(("anna\n".encode(wide), "line 1 has a NUL.*UTF-32") for wide in ("utf-32", "utf-16-le")),
+        *((b"user\n%s\n" % cell, "line 2: a spreadsheet has made the number") for cell in (b"1001.0", b'"1,001"')),
         (b"PK\x03\x04", "workbook"),
         (b'["anna"]', "JSON"),
         (b"anna\nuser\nbob\n", "line 2.*looks like a header"),
@@ -56,6 +53,9 @@ def test_a_list_is_read_however_it_was_saved(content, users):
             (f"{titles}\nu1,x\nu2,y\n".encode(), "line 1: which of the columns.*--column")
             for titles in (
                 "crm_id,email",
+                "email,city",
+                "sourcedId,userIds",
+                "user,user_id",
                 "playerId,name",
                 "customer_id,member_id",
                 "subscriberId,username",
@@ -63,7 +63,7 @@ def test_a_list_is_read_however_it_was_saved(content, users):
             )
         ),
         (b"user,score,Score\nanna,1,2\n", "has the scores"),
-        ("user\n李明\n".encode("gbk"), "GBK.*--encoding gbk"),
+        ("user\n李明\n".encode("gbk"), "line 2.*--encoding gbk"),
         ("李明,0.9\n朱镕\uff0c0.2\n".encode(), "line 2.*full-width comma"),
         ("anna\n李明\u3001朱镕\n".encode(), "line 2.*enumeration comma"),
         (b"user|score\nanna|1\n", "line 1.*two columns"),
@@ -84,7 +84,7 @@ def test_a_list_is_read_however_it_was_saved(content, users):
         (b"+------+\n| user |\n+------+\n| anna |\n", "line 1.*printed table"),
         (b"anna\n" * 30 + b"(30 rows)\n", "line 31.*printed table"),
         *((b"user\nanna\n%s\n" % cell, "line 3.*missing value") for cell in (b"NULL", b"#N/A", b"\\N", b"#REF!")),
-        (b"anna\0\n", "control character"),
+        (b"anna\1\n", "control character"),
         (b"x" * 256, "255 bytes"),
     ],
 )
@@ -108,7 +108,14 @@ def test_a_caller_without_options_is_advised_none(content):
 
 @pytest.mark.parametrize(
     ("saved", "named"),
-    [("gbk", "gbk"), ("gbk", "GB2312"), ("utf-8-sig", "gbk"), ("utf-16", "gbk"), ("utf-8", "ISO-8859-1")],
+    [
+        ("gbk", "gbk"),
+        ("gbk", "GB2312"),
+        ("utf-8-sig", "gbk"),
+        ("utf-16", "gbk"),
+        ("gbk", "cp936"),
+        ("utf-16-le", "utf-16"),
+    ],
 )
 def test_a_named_encoding_applies_unless_the_file_names_its_own(saved, named):
     assert parse_user_list("用户,分数\n李明,0.9\n朱镕,0.2\n".encode(saved), encoding=named).users == CHINESE
@@ -117,8 +124,7 @@ def test_a_named_encoding_applies_unless_the_file_names_its_own(saved, named):
 @pytest.mark.parametrize(
     ("content", "named", "cause"),
     [
-        ("李明\n".encode(), "gbk", "it is UTF-8"),
-        (b"anna\n\xff\n", "gbk", "line 2 is not valid"),
+        (b"anna\n\xff\n", "gbk", "line 2 is not GBK"),
         (b"anna", "base64", "no encoding"),
         (b"anna", "ansi\0", "no encoding"),
     ],
@@ -133,10 +139,7 @@ def test_a_wrong_encoding_is_refused(content, named, cause):
     [
         (b"user,score\nanna,1\n", ""),
         (b"anna\nbob\n", ""),
-        ("小毛\n".encode("gbk"), "it is read as UTF-8, but may be GBK for '小毛'"),
-        *((name.encode(), "") for name in ("小毛", "Jörg", "\u0430\u043d\u043d\u0430")),
         (b"user,rating\nanna,1\n", "users are read from the column 'user'; ignored: 'rating'"),
-        (b"user\n1001.0\n", "the user '1001.0' is taken as written"),
         (b"Our list\nanna\nbob\n", "'Our list' is taken for a user"),
         (b"anna,0.5\n", "there is no header, so the first column"),
         (b"bob\nuser,score\nanna,1\n", "line 2 is taken for the header"),
@@ -147,21 +150,25 @@ def test_what_is_ignored_or_assumed_is_reported(content, warning):
     assert len(warnings) == bool(warning) and all(one.startswith(warning) for one in warnings)
 
 
-@pytest.mark.parametrize(
-    ("content", "options", "is_refused"),
-    [
-        (b"email,city\na@b.c,Rome\n", {}, True),
-        (b'user\n"1,001"\n', {}, True),
-        (b"1,1001\n2,1002\n", {}, True),
-        ("李明\n".encode("gbk"), {"encoding": "gbk"}, True),
-        (b"email,city\na@b.c,Rome\n", {"column": "email"}, False),
-        (b"user,city\nanna,Rome\n", {}, False),
-        (b"anna\nbob\n", {}, False),
-    ],
-)
-def test_a_guess_never_replaces_most_members(content, options, is_refused):
-    listed = parse_user_list(content, **options)
-    listed.check_replaces(members=10, kept=5)
-    listed.check_replaces(members=0, kept=0)
-    with pytest.raises(BadRequest, match="remove 6 of 10") if is_refused else nullcontext():
-        listed.check_replaces(members=10, kept=4)
+@pytest.mark.parametrize("title", ["user", "User ID", "用户"])
+def test_only_the_title_of_users_selects_a_column_among_several(title):
+    assert list(parse_user_list(f"id,userIds,{title},username\n1,x,anna,y\n".encode()).users) == ["anna"]
+
+
+def test_whole_numbers_are_scores_only_under_a_header_or_on_request():
+    with pytest.raises(BadRequest, match=r"line 1: does the first or the second column .* --no-header"):
+        parse_user_list(b"1,1001\n2,1002\n")
+    assert parse_user_list(b"1,1001\n2,1002\n", header=False).users == {"1": 1001, "2": 1002}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "gb18030"])
+def test_no_character_or_line_is_cut_where_a_block_ends(encoding):
+    users = [f"李\U00020000{number}" for number in range(30_000)]
+    content = "\r\n".join(["user", *users]).encode(encoding)
+    assert list(parse_user_list(content, encoding="gbk" if encoding == "gb18030" else None).users) == users
+
+
+@pytest.mark.parametrize("newline", [b"\n", b"\r\n", b"\r"])
+def test_an_undecodable_line_is_named_far_into_a_list(newline):
+    with pytest.raises(BadRequest, match=r"line 30001 is not UTF-8: .* --encoding"):
+        parse_user_list((b"anna" + newline) * 30_000 + b"J\xf6rg" + newline)

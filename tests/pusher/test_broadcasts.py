@@ -592,7 +592,7 @@ async def test_the_javascript_client_has_the_same_methods():
         assert json.loads(done.stdout) == [*first, *to_all, *slips, "unknown_audience"]
 
 
-async def test_a_list_that_may_be_misread_replaces_nobody_unless_confirmed(tmp_path):
+async def test_a_list_replaces_nobody_until_the_users_column_is_named(tmp_path):
     async with push_port() as port:
         admin, file = bearer("root", "admin"), tmp_path / "users.csv"
         await port.ok("PUT audiences/all", {"users": ["u1", "u2"]}, admin)
@@ -600,17 +600,18 @@ async def test_a_list_that_may_be_misread_replaces_nobody_unless_confirmed(tmp_p
         await trio.Path(file).write_bytes(listed)
         words = ["audience", "add", "all", "--file", str(file), "--encoding", "gbk", "--server", port.service.client]
 
-        async def over_http(method):
-            line = f"{method} /v1/push/audiences/all"
-            return await asked(port.address, request(line, listed, admin, "Content-Type: text/csv; charset=GBK"))
+        async def over_http(content):
+            line = "PUT /v1/push/audiences/all"
+            return await asked(port.address, request(line, content, admin, "Content-Type: text/csv; charset=GBK"))
 
-        status, refusal = await over_http("PUT")
-        assert status == 400 and "remove 2 of 2" in refusal["detail"]
-        assert "remove 2 of 2" in (await trio.to_thread.run_sync(run, *words, "--replace")).err
-        warning = "users are read from the column '姓名'; ignored: '城市'"
-        assert await over_http("POST") == (200, {"users": 1, "warnings": [warning]})
-        assert (await port.ok("GET audiences/all", None, admin))["members"] == 3
-        assert warning in (await trio.to_thread.run_sync(run, *words, "--replace", "--yes")).err
+        question = "which of the columns '姓名', '城市' has the users?"
+        status, refusal = await over_http(listed)
+        assert status == 400 and question in refusal["detail"]
+        assert question in (await trio.to_thread.run_sync(run, *words, "--replace", "--yes")).err
+        assert (await port.ok("GET audiences/all", None, admin))["members"] == 2
+        warning = "users are read from the column '用户'; ignored: '城市'"
+        assert await over_http("用户,城市\n张伟,北京\n".encode("gbk")) == (200, {"users": 1, "warnings": [warning]})
+        assert (await trio.to_thread.run_sync(run, *words, "--replace", "--column", "姓名")).code == 0
         assert (await port.ok("GET audiences/all/members", None, admin))["users"] == {"李明": None}
 
 

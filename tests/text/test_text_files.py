@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,7 @@ from lanyinglog.cli import program
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.tls.context import TlsFiles, client_context
 from lanyinglog.node.settings import load_node_config
-from lanyinglog.text.text_files import read_pem, read_text
+from lanyinglog.text.text_files import LineRecoder, read_pem, read_text
 
 PRIVATE, PUBLIC = new_key()
 KEY = forms.load_pem_private_key(PRIVATE.encode(), None)
@@ -28,18 +27,17 @@ def saved(directory: Path, content: bytes) -> Path:
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
-def test_utf_8_is_read_however_lines_end(tmp_path: Path, encoding: str, newline: str) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_utf_8_and_marked_utf_16_are_read_however_lines_end(tmp_path: Path, encoding: str, newline: str) -> None:
     assert read_text(saved(tmp_path, SETTINGS.replace("\n", newline).encode(encoding))) == SETTINGS
 
 
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        *((SETTINGS.encode(f"utf-16{order}"), "it is UTF-16: save it as UTF-8") for order in ("", "-le", "-be")),
-        *((SETTINGS.encode(f"utf-32{order}"), "it is UTF-32: save it as UTF-8") for order in ("", "-le", "-be")),
-        (SETTINGS.encode("cp1252"), "it is not UTF-8 (at line 1, byte 4)"),
-        (gzip.compress(b"node"), "gzip"),
+        (SETTINGS.encode("utf-32"), "line 1 has a NUL character"),
+        ('node = "n1"'.encode("utf-16-le"), "line 1 has a NUL character"),
+        (f"\n{SETTINGS}".encode("cp1252"), "line 2 is not UTF-8: save it as UTF-8"),
         ("node = \u201cn1\u201d\n".encode(), "typographic quotes"),
         (b'```toml\nnode = "n1"\n```\n', "Markdown code fence"),
         ('node\u00a0= "n1"'.encode(), "U+00A0"),
@@ -56,12 +54,10 @@ def test_settings_that_can_not_be_read_name_the_cause(tmp_path: Path, content: b
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        (PRIVATE.encode("utf-16"), "it is UTF-16"),
         (PUBLIC.encode(), "it holds a public key"),
         (PRIVATE.replace("\n", "\\n").encode(), "in place of line breaks"),
         (PRIVATE[:-40].encode(), "cut off"),
         (b"\n", "empty"),
-        (KEY.private_bytes(forms.Encoding.DER, forms.PrivateFormat.PKCS8, forms.NoEncryption()), "DER"),
         (KEY.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.OpenSSH, forms.NoEncryption()), "OpenSSH"),
         (
             KEY.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.PKCS8, forms.BestAvailableEncryption(b"x")),
@@ -78,14 +74,31 @@ def test_a_key_that_can_not_sign_names_the_cause(
     assert cause in said and PRIVATE.splitlines()[2] not in said
 
 
+def test_a_key_in_utf_16_is_read(tmp_path: Path) -> None:
+    assert read_pem(saved(tmp_path, PRIVATE.encode("utf-16")), "PRIVATE KEY") == PRIVATE
+
+
+@pytest.mark.parametrize(
+    ("content", "lines"),
+    [("订单\n".encode("utf-16"), "订单\n".encode()), (b"\xef\xbb\xbf\0\xe8", b"\0\xe8"), (b"\xff\0", b"\xff\0")],
+)
+def test_lines_that_arrive_byte_by_byte_lose_only_their_mark(content: bytes, lines: bytes) -> None:
+    blocks = [*(bytes([byte]) for byte in content), b""]
+    assert b"".join(map(LineRecoder().recode, blocks)) == lines
+
+
+def test_a_short_first_line_does_not_wait_for_more() -> None:
+    assert LineRecoder().recode(b"1\n") == b"1\n"
+
+
 def test_a_private_key_does_not_pass_for_a_public_one(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="it holds a private key"):
         read_pem(saved(tmp_path, (PUBLIC + PRIVATE).encode()), "PUBLIC KEY")
 
 
 def test_a_certificate_in_utf_16_is_named(tmp_path: Path) -> None:
-    file = saved(tmp_path, "-----BEGIN CERTIFICATE-----\n".encode("utf-16"))
-    with pytest.raises(ConfigError, match="is not a valid certificate: it is UTF-16"):
+    file = saved(tmp_path, "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n".encode("utf-16"))
+    with pytest.raises(ConfigError, match="holds no certificate in UTF-8"):
         client_context(TlsFiles(file, file, file))
 
 

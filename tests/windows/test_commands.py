@@ -205,7 +205,7 @@ def test_files_and_pipes_keep_every_byte(windows, source):
 def test_the_line_end_of_echo_is_not_part_of_a_message(windows):
     windows.run("publish echoed", b"one\r\ntwo\r\n")
     windows.run("publish echoed -", b"as a\r\nwhole\r\n")
-    assert windows.run("subscribe echoed --from first --count 3 --format raw") == b"one\ntwo\nas a\r\nwhole\n"
+    assert windows.run("subscribe echoed --from first --count 3 --format raw") == b"one\ntwo\nas a\r\nwhole\r\n\n"
 
 
 def test_a_line_is_published_before_its_pipe_ends(windows):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 from typing import Any, BinaryIO
 
@@ -64,18 +63,14 @@ def _members(client: Client, name: str) -> Iterator[tuple[str, float | None]]:
 @_USERS
 @click.option("--score-column", metavar="TITLE", help="The column of --file that has scores, for broadcast send --top.")
 @click.option("--replace", is_flag=True, help="Also remove all members who are not given.")
-@click.option("--yes", is_flag=True, help="Go on even if the users may have been mistyped or misread.")
+@click.option("--yes", is_flag=True, help="Go on even if the users may have been mistyped.")
 @with_client()
 def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source: Any) -> None:
     """Add users to AUDIENCE, which this creates if need be. If it is interrupted, run it again."""
-    listed = _listed(form=form, **source)
-    if not (users := listed.users):
+    if not (users := _listed(form=form, **source).users):
         raise ConfigError("give users, or --file")
     if not yes:
         confirm_users(source["users"])
-    if replace and listed.guess and not yes:
-        stays = Counter(user in users for user, _ in _members(client, name))
-        listed.check_replaces(stays.total(), stays[True])
     count = client.audiences.add(name, users, replace=replace)
     scored = sum(score is not None for score in users.values())
     summary = f"{'set' if replace else 'added'} {count:,} users" + (f", {scored:,} with a score" if scored else "")

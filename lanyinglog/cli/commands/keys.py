@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from codecs import BOM_UTF8
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -31,7 +30,7 @@ from lanyinglog.machine.tokens.key import USER
 from lanyinglog.mqtt.protocol.names import log_filter
 from lanyinglog.mqtt.protocol.packets import PacketError
 from lanyinglog.process.written_files import write_private
-from lanyinglog.text.text_files import FILE_BYTES_MAX, decode_pem, read_pem, read_text
+from lanyinglog.text.text_files import FILE_BYTES_MAX, check_pem, decode, read_pem, read_text
 
 _COLUMNS = ("key", "publish", "subscribe", "groups", "watch", "admin", "life_s")
 _FILTERS = ("publish", "subscribe", "groups", *TABLE_RIGHTS)
@@ -313,12 +312,15 @@ def _public_key(file: BinaryIO) -> dict[str, str]:
     """
     from lanyinglog.access.tokens import check_public
 
-    content = file.read(FILE_BYTES_MAX)
-    if content.removeprefix(BOM_UTF8).lstrip().startswith(b"{"):
-        return _key_set(content, str(file.name))
-    if b"-----BEGIN CERTIFICATE-----" in content:
-        return {"public": check_public(decode_pem(content, "CERTIFICATE", name=str(file.name)))}
-    return {"public": decode_pem(content, "PUBLIC KEY", name=str(file.name))}
+    try:
+        text = decode(file.read(FILE_BYTES_MAX))
+    except ValueError as error:
+        raise ConfigError(f"cannot read {file.name}: {error}") from None
+    if text.lstrip().startswith("{"):
+        return _key_set(text.encode(), str(file.name))
+    if "-----BEGIN CERTIFICATE-----" in text:
+        return {"public": check_public(check_pem(text, "CERTIFICATE", name=str(file.name)))}
+    return {"public": check_pem(text, "PUBLIC KEY", name=str(file.name))}
 
 
 def _key_set(content: bytes, name: str) -> dict[str, str]:

@@ -11,13 +11,13 @@ from typing import IO
 import click
 
 from lanyinglog.cli.connect import Client, Connect, with_connect
+from lanyinglog.cli.messages import BLOCK_BYTES, recoded
 from lanyinglog.cli.options import Command
 from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadBatch, Conflict, LanyingError, Outcome
 from lanyinglog.format.conditions import CONDITIONS_MAX, Condition
 from lanyinglog.format.json_lines import LINE_BYTES_MAX, change_from_line
 from lanyinglog.format.tables import PAGE_BYTES, Change, check_table
-from lanyinglog.text.text_files import is_blank
 
 _NO_OWNERS = (
     "loaded rows have no owner, so key free does not erase those that users wrote, and no quota counts them. To erase a"
@@ -39,8 +39,8 @@ def load(name: str, file: IO[bytes], overwrite: bool, connect: Connect, form: st
     check_table(name)
     loaded = 0
     with tempfile.TemporaryFile() as copy:  # a pipe can be read only once
-        total = sum(1 for _ in _changes(name, _copied(file, copy)))
-        copy.seek(0)
+        _copy(file, copy)
+        total = sum(1 for _ in _changes(name, copy))
         with connect() as client:
             client.table(name)._announce("table_load", name)
             try:
@@ -68,16 +68,22 @@ def _users_may_write(client: Client) -> bool:
     return True
 
 
-def _copied(file: IO[bytes], copy: IO[bytes]) -> Iterator[bytes]:
-    for number, line in enumerate(iter(partial(file.readline, LINE_BYTES_MAX + 1), b""), 1):
-        if len(line) > LINE_BYTES_MAX:
+def _copy(file: IO[bytes], copy: IO[bytes]) -> None:
+    """Copies ``file`` as UTF-8. Raises `BadBatch` at a line that is too long, so that no endless one fills the disk."""
+    number, line_bytes = 1, 0
+    for block, _ in recoded(iter(partial(file.read, BLOCK_BYTES), b"")):
+        lines = block.split(b"\n")
+        line_bytes += len(lines[0])
+        if line_bytes >= LINE_BYTES_MAX:  # a block is far smaller, so only its first line can be
             raise BadBatch(f"line {number} has more than {LINE_BYTES_MAX:,} bytes: write one row a line")
-        copy.write(line)
-        yield line
+        if len(lines) > 1:
+            number, line_bytes = number + len(lines) - 1, len(lines[-1])
+        copy.write(block)
 
 
-def _changes(table: str, lines: Iterable[bytes]) -> Iterator[Change]:
-    return (change_from_line(table, line, number) for number, line in enumerate(lines, 1) if not is_blank(line))
+def _changes(table: str, copy: IO[bytes]) -> Iterator[Change]:
+    copy.seek(0)
+    return (change_from_line(table, line, number) for number, line in enumerate(copy, 1) if line.strip())
 
 
 def _batches(changes: Iterable[Change]) -> Iterator[list[Change]]:

@@ -63,11 +63,9 @@ def _stray_character(quoted: str) -> str | None:
     """Describes a stray character that a text file left in a line. ``quoted`` is the line's `repr`."""
     quoted = quoted.replace("\\\\", "")
     if r"\x00" in quoted:
-        return "has NUL bytes: if its value comes from a file in UTF-16, save that as UTF-8"
+        return "has NUL bytes"
     if r"\r" in quoted:
         return "has a carriage return: if its value comes from a file with CRLF line endings, use tr -d '\\r'"
-    if r"\xef\xbb\xbf" in quoted:
-        return "has a byte order mark (BOM): if its value comes from a file, save that as UTF-8 without BOM"
     return None
 
 

@@ -25,7 +25,6 @@ from lanyinglog.push.reasons import coded
 
 if TYPE_CHECKING:
     from lanyinglog.client.client import Client
-    from lanyinglog.client.push.audiences import Audiences
     from lanyinglog.push.broadcasts.user_lists import UserList
 
 USERS_BYTES_MAX = 2 << 20
@@ -84,15 +83,6 @@ async def _read_users(request: Request) -> UserList:
     return UserList(found["users"])  # type: ignore[arg-type]  # the client takes a list too, and checks each user
 
 
-async def _check_replacement(audiences: Audiences, name: str, listed: UserList) -> None:
-    members, kept, after = 0, 0, None
-    while True:
-        users, after = await audiences.members(name, after=after)
-        members, kept = members + len(users), kept + len(users.keys() & listed.users.keys())
-        if after is None:
-            return listed.check_replaces(members, kept, has_options=False)
-
-
 def _changed(count: int, listed: UserList) -> Response:
     for warning in listed.warnings:
         warn(warning)
@@ -122,8 +112,6 @@ async def _add(request: Request) -> Response:
     """Add users to an audience, or set their scores. This creates the audience if need be."""
     listed, audiences = await _read_users(request), (await _operator(request)).audiences
     name, replace = request.values[_AUDIENCE.name], request.method == "PUT"
-    if replace and listed.guess:
-        await _check_replacement(audiences, name, listed)
     return _changed(await audiences.add(name, listed.users, replace=replace), listed)
 
 

@@ -18,7 +18,6 @@ from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.tables import encode_key, encode_prefix
 from lanyinglog.format.topics import NOT_RESERVED, PUSH_PREFIX, check_filter, check_published
 from lanyinglog.gateway.routing.url_names import Name, NameKind, parse_name
-from lanyinglog.text.text_files import why_not_json
 from lanyinglog.text.values import as_datetime, parse_count, parse_duration, parse_time
 
 PAIRS_MAX = 128
@@ -54,7 +53,7 @@ def read_json(body: bytes) -> Any:
         if b"\\u" in body:
             json.dumps(value, ensure_ascii=False).encode()
     except (ValueError, RecursionError) as error:
-        raise BadRequest(f"the body is not JSON: {why_not_json(body, error)}") from error
+        raise BadRequest(f"the body is not JSON: {error}") from error
     return value
 
 

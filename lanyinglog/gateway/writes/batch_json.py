@@ -25,7 +25,6 @@ from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.gateway.http.etags import parse_etag
 from lanyinglog.gateway.routing.row_json import parse_change
 from lanyinglog.gateway.writes.trace_context import Item
-from lanyinglog.text.text_files import why_not_json
 
 JSON_BYTES_MAX = 2 << 20
 """The maximum size of a JSON body or of a line of a stream. Some steps of decoding one hold Python's lock."""
@@ -46,7 +45,7 @@ def decode(body: bytes, *, if_lines: str = "") -> Any:
         return json.loads(body, parse_float=json_payloads.parse_number)
     except (ValueError, RecursionError) as error:
         hint = f"; {if_lines}" if if_lines and "Extra data" in str(error) else ""
-        raise BadRequest(f"the body is not JSON: {why_not_json(body, error)}{hint}") from error
+        raise BadRequest(f"the body is not JSON: {error}{hint}") from error
 
 
 def parse_body(document: object, routes: Routes) -> JsonBatch:

@@ -44,7 +44,7 @@ from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.idempotent import IdempotentPublisher, size_of
 from lanyinglog.gateway.writes.trace_context import Item, context_of, traced
 from lanyinglog.net.loop_budget import yield_if_spent
-from lanyinglog.text.text_files import is_blank
+from lanyinglog.text.text_files import LineRecoder, NotText
 from lanyinglog.wire.groups import DELAY_S_MAX
 
 LINES_PER_STEP = 100
@@ -358,9 +358,14 @@ class _Lines:
         return _ending(0, None, None, began)
 
     async def send_all(self, publisher: Publisher | IdempotentPublisher) -> None:
-        rest = bytearray()
-        while part := await self._request.read_part():
-            begin, *others = part.split(b"\n")
+        rest, recoder, has_ended = bytearray(), LineRecoder(), False
+        while not has_ended:
+            part = await self._request.read_part()
+            has_ended = not part
+            try:
+                begin, *others = recoder.recode(part).split(b"\n")
+            except NotText as error:
+                raise BadBatch(str(error)) from None
             rest += begin
             if others:
                 others.insert(0, bytes(rest))
@@ -383,7 +388,7 @@ class _Lines:
         self._number += 1
         if self._number % LINES_PER_STEP == 0:
             await trio.lowlevel.checkpoint()
-        if is_blank(line):
+        if not line.strip():
             return
         parsed = await self._request.parsed(line, partial(from_line, number=self._number))
         topic = parsed.topic

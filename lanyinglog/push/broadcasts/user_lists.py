@@ -6,39 +6,17 @@ is left out, and what is taken for a header or a score, is reported in `UserList
 
 from __future__ import annotations
 
-import codecs
+import io
 import math
 import re
 import unicodedata
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from itertools import chain, islice
 from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.push.spreadsheets import (
-    CERTAIN_TITLE,
-    FORMATTED_ID,
-    FRAME,
-    HEAD_ROWS,
-    ROSTER_TITLE,
-    SURELY_UTF8,
-    USER_TITLE,
-    WIDE_SEPARATORS,
-    Line,
-    as_gbk_by_chance,
-    check_is_text,
-    check_user_cell,
-    codec_named,
-    lines_of,
-    not_a_list,
-    separator_of,
-    split_lines,
-    title_of,
-    user_columns,
-)
-from lanyinglog.text import text_files
+from lanyinglog.push import spreadsheets
+from lanyinglog.push.spreadsheets import ROSTER_TITLE, USER_TITLE, WIDE_SEPARATORS, Line, Sheet, title_of
 
 LIST_BYTES_MAX = 256 << 20
 
@@ -54,47 +32,32 @@ class _Remedies(NamedTuple):
     late_header: str
     odd_first_line: str
     name_encoding: str
-    omit_encoding: str
-    replace_anyway: str
+    no_header: str
 
 
 _BY_OPTIONS = _Remedies(
     "Name it with --column",
     "If it is, skip the lines above it with --column; if it is a user, say --no-header",
     "Say --header or --no-header",
-    "or name its encoding, as in --encoding gbk",
-    "omit --encoding",
-    "If it was, say --yes; otherwise correct --column or --encoding",
+    "--encoding gbk",
+    "Add a header such as user,score, or say --no-header if that is their order",
 )
 _BY_EDITING = _Remedies(
     "Give that column the title user, and no other",
     "If it is, remove the lines above it; if it is a user, send the users as JSON",
     "If it is a header, give the users' column the title user; if not, add such a header",
-    "or name its encoding, as in Content-Type: text/csv; charset=gbk",
-    "omit the charset",
-    "Send it as UTF-8, and give the users' column the title user",
+    "Content-Type: text/csv; charset=gbk",
+    "Add a header such as user,score",
 )
 
 
 @dataclass(frozen=True, slots=True)
 class UserList:
-    """A parsed list of users: each user's score, or None, and the number of the line that was taken for a header.
-
-    ``guess`` is what may have been misread in a way that yields other users, if anything.
-    """
+    """A parsed list of users: each user's score, or None, and the number of the header's line."""
 
     users: dict[str, float | None]
     header_line: int | None = None
     warnings: tuple[str, ...] = ()
-    guess: str | None = None
-
-    def check_replaces(self, members: int, kept: int, *, has_options: bool = True) -> None:
-        """Raises `BadRequest` if a list that rests on a guess has less than half of an audience's ``members``."""
-        if self.guess is not None and 2 * kept < members:
-            raise BadRequest(
-                f"the list would remove {members - kept:,} of {members:,} members, so nothing was changed. Was it right"
-                f" to read {self.guess}? {(_BY_OPTIONS if has_options else _BY_EDITING).replace_anyway}"
-            )
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,22 +83,16 @@ def parse_user_list(
     remedies, unless ``has_options`` is false.
     """
     remedies = _BY_OPTIONS if has_options else _BY_EDITING
-    text, code_page = _decode(content, encoding, remedies)
-    separator = separator_of(text)
-    lines = lines_of(split_lines(text), separator)
-    head = list(islice(lines, HEAD_ROWS))
-    for number, cells in head:  # before a frame is taken for a header, or for a reason to ask for one
-        if FRAME.fullmatch(cells[0]):
-            raise BadRequest(f"line {number}: {not_a_list(cells[0])}")
+    sheet = open_list(content, encoding, remedies.name_encoding)
+    sheet.check_has_no_frame()
+    head = sheet.head
     if header is not False and not column:
         _check_separated(head)
     columns = _columns(head, column, score_column, header, remedies)
     header_line = columns.header[0] if columns.header else None
     users: dict[str, float | None] = {}
-    scores = _ScoreParser(separator)
-    for number, cells in chain(head, lines):
-        if columns.header and (number <= columns.header[0] or cells == columns.header[1]):  # also of joined files
-            continue
+    scores = _ScoreParser(sheet.separator)
+    for number, cells in sheet.below(columns.header):
         try:
             user, score = _member(cells, columns, scores)
             last = number, user, cells
@@ -149,48 +106,30 @@ def parse_user_list(
     number, user, cells = last
     if _is_total(user) and (score is not None or any(map(_is_number, cells))):
         raise BadRequest(f"line {number}: {user!r} looks like a sum: remove the line, or move it up if it is a user")
-    guess = _guessed_column(columns, users) if column is None else None
-    guess = guess or (code_page and f"it as {code_page}")
-    warnings = list(_warnings(head, columns, users))
-    if (
-        header is None
-        and columns.header is None
-        and (late := next((line for line in head if _is_roster_title(line[1])), None))
-    ):
-        warnings.append(f"line {late[0]}: {late[1][0]!r} is taken for a user, and not for a header")
-    if formatted := next(filter(FORMATTED_ID.fullmatch, users), None):
-        warnings.append(f"the user {formatted!r} is taken as written: if a spreadsheet has formatted it, export text")
-        guess = guess or f"{formatted!r} as a user"
-    if encoding is None and (chinese := as_gbk_by_chance(content)):
-        warnings.append(
-            f"it is read as UTF-8, but may be GBK for {chinese!r:.99}: save it as UTF-8, {remedies.name_encoding}"
-        )
-        guess = guess or "it as UTF-8"
-    return UserList(users, header_line, tuple(warnings), guess)
+    given = [score for score in users.values() if score is not None]
+    if header is None and columns.header is None and given and all(map(float.is_integer, given)):
+        # Whole numbers may be ids, after a name or a row's number.
+        raise BadRequest(f"line {head[0][0]}: does the first or the second column have the users? {remedies.no_header}")
+    return UserList(users, header_line, tuple(_warnings(head, columns, has_scores=bool(given))))
+
+
+def open_list(content: bytes, encoding: str | None, name_encoding: str = _BY_OPTIONS.name_encoding) -> Sheet:
+    """The rows of a list that is held in memory. Raises `BadRequest`."""
+    if len(content) > LIST_BYTES_MAX:
+        raise BadRequest(f"it has more than {LIST_BYTES_MAX >> 20} MiB: split it, and add each part")
+    return Sheet(io.BytesIO(content), encoding, name_encoding)
 
 
 def _is_total(cell: str) -> bool:
     return cell.casefold().rstrip(":\uff1a") in _TOTALS
 
 
-def _guessed_column(columns: _Columns, users: dict[str, float | None]) -> str | None:
+def _warnings(head: Sequence[Line], columns: _Columns, *, has_scores: bool) -> Iterator[str]:
     if columns.header is None:
-        scores = [score for score in users.values() if score is not None]
-        return "the users from the first column" if scores and all(map(float.is_integer, scores)) else None
-    title = columns.header[1][columns.user]
-    is_certain = CERTAIN_TITLE.fullmatch(title_of(title)) or not _ignored(columns)
-    return None if is_certain else f"the users from the column {title!r:.99}"
-
-
-def _ignored(columns: _Columns) -> list[str]:
-    titles = columns.header[1] if columns.header else []
-    return [title for at, title in enumerate(titles) if at not in (columns.user, columns.score)]
-
-
-def _warnings(head: Sequence[Line], columns: _Columns, users: dict[str, float | None]) -> Iterator[str]:
-    if columns.header is None:
-        if any(score is not None for score in users.values()):
+        if has_scores:
             yield "there is no header, so the first column is taken for the users, and the second for their scores"
+        elif late := next((line for line in head if _is_roster_title(line[1])), None):
+            yield f"line {late[0]}: {late[1][0]!r} is taken for a user, and not for a header"
         elif _first_stands_out([cells[0] for _, cells in head]):
             yield f"{head[0][1][0]!r:.99} is taken for a user, and not for a title"
         return
@@ -199,7 +138,7 @@ def _warnings(head: Sequence[Line], columns: _Columns, users: dict[str, float | 
         yield f"line {number} is taken for the header, and what is above it is ignored"
     elif _is_roster_title(titles):
         yield f"{titles[0]!r} is taken for the header, and not for a user"
-    if ignored := _ignored(columns):
+    if ignored := [title for at, title in enumerate(titles) if at not in (columns.user, columns.score)]:
         scores = "" if columns.score is None else f" and scores from {titles[columns.score]!r:.99}"
         listed = ", ".join(map(repr, ignored))
         yield f"users are read from the column {titles[columns.user]!r:.99}{scores}; ignored: {listed:.300}"
@@ -226,49 +165,6 @@ def _check_separated(head: Sequence[Line]) -> None:
         raise BadRequest(f"line {number}: {first!r:.99} looks like two columns: put a comma between them")
 
 
-def decode_list(content: bytes, encoding: str | None) -> str:
-    """The text of a list that the command line reads. Raises `BadRequest`."""
-    return _decode(content, encoding, _BY_OPTIONS)[0]
-
-
-def _decode(content: bytes, encoding: str | None, remedies: _Remedies) -> tuple[str, str | None]:
-    """Decodes a list. Returns its text, and ``encoding`` if the text depends on it. Raises `BadRequest`."""
-    if len(content) > LIST_BYTES_MAX:
-        raise BadRequest(f"it has more than {LIST_BYTES_MAX >> 20} MiB: split it, and add each part")
-    check_is_text(content)
-    codec, used = "utf-8" if encoding is None else codec_named(encoding), None
-    try:
-        if content.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-            text = content.decode("utf-32")
-        elif content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # PowerShell, and Excel's "Unicode text"
-            text = content.decode("utf-16")
-        elif codec.startswith("utf-8") or content.startswith(codecs.BOM_UTF8):
-            text = text_files.decode(content)
-        else:
-            text = _decode_as(content, codec, remedies)
-            used = None if text.isascii() else encoding
-    except ValueError as error:
-        is_unnamed = codec == "utf-8" and str(error).endswith("save it as UTF-8")
-        raise BadRequest(f"{error}, {remedies.name_encoding}" if is_unnamed else str(error)) from None
-    if re.match(r'\s*(?:\[\s*["{\d]|\{\s*")', text):
-        raise BadRequest("it is JSON: write one user in each line, or CSV")
-    return text, used
-
-
-def _decode_as(content: bytes, codec: str, remedies: _Remedies) -> str:
-    with suppress(UnicodeDecodeError):
-        text = content.decode()
-        if len(text) < len(content) == len(content.decode(codec, "replace")):
-            return text  # some HTTP clients call all text ISO-8859-1, in which such bytes make no sense
-        if SURELY_UTF8.search(text):
-            raise BadRequest(f"it is UTF-8: {remedies.omit_encoding}")
-    try:
-        return content.decode(codec)
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise BadRequest(f"line {line} is not valid in that encoding: save the file as UTF-8") from None
-
-
 def _is_title(title: str) -> bool:
     return title in _SCORE_TITLES or USER_TITLE.fullmatch(title) is not None
 
@@ -292,11 +188,9 @@ def _columns(
     scores = [at for at, title in enumerate(titles) if title in score_titles]
     if len(scores) > 1:
         raise BadRequest(f"line {number}: which of {listed:.300} has the scores? Rename the others")
-    others = {at: cell for at, cell in enumerate(cells) if titles[at] and at not in scores}
-    candidates = [at for at in others if titles[at] == title_of(column)] if column else user_columns(others)
-    if len(candidates) != 1:
-        raise BadRequest(f"line {number}: which of the columns {listed:.300} has the users? {remedies.which_column}")
-    return _Columns(candidates[0], scores[0] if scores else None, found)
+    free = (at for at in range(len(cells)) if at not in scores)
+    user = spreadsheets.user_column(found, free, column, remedies.which_column)
+    return _Columns(user, scores[0] if scores else None, found)
 
 
 def _header(head: Sequence[Line], column: str | None, header: bool | None, remedies: _Remedies) -> Line | None:
@@ -340,7 +234,7 @@ def _member(cells: list[str], columns: _Columns, scores: _ScoreParser) -> tuple[
         if total := next(filter(_is_total, cells), None):
             raise BadRequest(f"{total!r} looks like a sum: remove the line")
         raise BadRequest("the user's cell is empty: fill it in, or remove the line")
-    check_user_cell(user)
+    spreadsheets.check_user_cell(user)
     if len(cells) == 1 and not user.isascii() and (mark := next(filter(user.__contains__, WIDE_SEPARATORS), None)):
         raise BadRequest(
             f"{user!r:.99} has a {WIDE_SEPARATORS[mark]} ({mark}): use the same separator in all lines, and list one"

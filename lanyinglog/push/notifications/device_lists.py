@@ -6,7 +6,6 @@ names the line and the remedy. No error quotes a token, except one that has beco
 
 from __future__ import annotations
 
-import codecs
 import gzip
 import io
 import json
@@ -15,7 +14,7 @@ import zlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import chain
 from typing import Any
 
 from lanyinglog.errors import BadRequest
@@ -26,13 +25,10 @@ from lanyinglog.push.notifications.languages import check_language
 from lanyinglog.push.notifications.quiet_hours import check_zone
 from lanyinglog.push.notifications.registrations import if_known
 from lanyinglog.push.notifications.repeated_tokens import RepeatedTokens
-from lanyinglog.push.spreadsheets import HEAD_ROWS, NO_VALUE, Line, title_of
-from lanyinglog.text import text_files
+from lanyinglog.push.spreadsheets import NO_VALUE, Line, Sheet, title_of
 
 ROWS_MAX = 5_000_000
 """Finding a token that is listed twice takes about 110 bytes of memory for each row."""
-_HEAD_CHARACTERS = 1 << 16
-_SAMPLE_WORDS = 200
 _WARNINGS_MAX = 20
 _INACTIVE = "inactive"
 _TOKEN_CHARACTERS_USUAL = 20
@@ -57,8 +53,6 @@ _ONESIGNAL_KINDS = {"0": "apns", "9": "apns", "1": "fcm", "13": "huawei-android"
 """By ``device_type``. The others are e-mail, SMS, and channels that we do not have."""
 _DIGITS_KEPT = 15
 """By a spreadsheet, which makes zeros of the others."""
-_UNDECODED = re.compile(r"[\udc80-\udcff]")
-_NOT_ASCII = re.compile(r"[ -~]?[^\x00-\x7f]+[ -~]?")
 
 
 class _RoundedNumbers:
@@ -121,7 +115,6 @@ class DeviceList:
         self._columns: dict[str, int] = {}
         self._header: Line | None = None
         self._long_users, self._long_tokens = _RoundedNumbers("user"), _RoundedNumbers("token")
-        self._sample: list[str] = []  # words that are not ASCII
         self.warnings: list[str] = []
         self._token_title = None if token_column is None else title_of(token_column)
         self._repeats = RepeatedTokens(kinds, keep_first=keep_first)
@@ -135,13 +128,10 @@ class DeviceList:
             raise BadRequest("its gzip data is damaged or incomplete: download it again") from None
 
     def _devices(self) -> Iterator[ImportedDevice]:
-        codec = self._codec()
-        lines = self._lines(codec)
-        head = list(islice(lines, HEAD_ROWS))
-        self._find_columns(head)
-        for number, cells in chain(head, lines):
-            if self._header is not None and (number <= self._header[0] or cells == self._header[1]):
-                continue
+        sheet = Sheet(self._file, self._encoding)
+        sheet.check_has_no_frame()
+        self._find_columns(sheet.head)
+        for number, cells in sheet.below(self._header):
             try:
                 device = self._new_device(number, cells)
             except BadRequest as error:
@@ -157,70 +147,9 @@ class DeviceList:
         self.warnings += left_out
         self._long_users.check()
         self._long_tokens.check()
-        self._check_encoding(codec)
-
-    # ------------------------------------------------------------------------------------------------------------ text
-    def _codec(self) -> str:
-        start = self._file.peek(8)[:8]
-        spreadsheets.check_is_text(start)
-        if start.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-            return "utf-32"
-        if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # PowerShell, and Excel's "Unicode text"
-            return "utf-16"
-        if start.startswith(codecs.BOM_UTF8):
-            return "utf-8-sig"
-        if self._encoding is not None:
-            return spreadsheets.codec_named(self._encoding)
-        if b"\0" in start or start.startswith(b"\x1f\x8b"):
-            try:
-                text_files.decode(start)
-            except ValueError as error:
-                raise BadRequest(str(error)) from None
-        return "utf-8"
-
-    def _lines(self, codec: str) -> Iterator[Line]:
-        text = self._decoded(codec)
-        start, size = [], 0
-        while size < _HEAD_CHARACTERS and (line := next(text, "")):
-            start.append(line)
-            size += len(line)
-        if re.match(r'\s*(?:\[\s*["{]|\{\s*")', head := "".join(start)):
-            raise BadRequest("it is JSON: write CSV with the columns user, provider and token")
-        return spreadsheets.lines_of(chain(start, text), spreadsheets.separator_of(head))
-
-    def _decoded(self, codec: str) -> Iterator[str]:
-        text, number = io.TextIOWrapper(self._file, codec, "surrogateescape"), 0
-        try:
-            while line := text.readline(spreadsheets.LINE_CHARACTERS_MAX):
-                number += 1
-                if not line.isascii():
-                    if _UNDECODED.search(line):
-                        remedy = "save the file as UTF-8, or name its encoding, as in --encoding gbk"
-                        raise BadRequest(f"line {number} is not {codec.removesuffix('-sig').upper()}: {remedy}")
-                    if len(self._sample) < _SAMPLE_WORDS:
-                        self._sample += _NOT_ASCII.findall(line)
-                yield line
-        except UnicodeError:
-            raise BadRequest(f"it is not valid {codec.upper()} after line {number}: save it as UTF-8") from None
-
-    def _check_encoding(self, codec: str) -> None:
-        """Raises `BadRequest` if the text that was read suggests another encoding than ``codec``. Bytes may be valid
-        both in UTF-8 and in a code page.
-        """
-        sample = " ".join(self._sample)
-        if codec == "utf-8" and self._encoding is None:
-            if chinese := spreadsheets.as_gbk_by_chance(sample.encode()):
-                raise BadRequest(f"it may be UTF-8, or GBK for {chinese!r:.60}: say --encoding utf-8 or --encoding gbk")
-        elif not codec.startswith("utf-"):
-            as_utf8 = sample.encode(codec, "replace").decode(errors="surrogateescape")
-            if spreadsheets.SURELY_UTF8.search(as_utf8) and not _UNDECODED.search(as_utf8):
-                raise BadRequest("it is UTF-8: omit --encoding")
 
     # --------------------------------------------------------------------------------------------------------- columns
     def _find_columns(self, head: Sequence[Line]) -> None:
-        for number, cells in head:
-            if spreadsheets.FRAME.fullmatch(cells[0]):
-                raise BadRequest(f"line {number}: {spreadsheets.not_a_list(cells[0])}")
         for at, (number, cells) in enumerate(head):
             titles = [title_of(cell) for cell in cells]
             if len(cells) > 1 and (self._token_title in titles or any(map(_TITLES["token"].fullmatch, titles))):
@@ -241,26 +170,19 @@ class DeviceList:
         fields = [name for name in IMPORT_FIELDS if name != "provider" or "" not in self._providers]
         self._columns = {name: at for at, name in enumerate(fields)}
 
-    def _read_header(self, number: int, cells: Sequence[str], titles: Sequence[str]) -> None:
+    def _read_header(self, number: int, cells: list[str], titles: Sequence[str]) -> None:
         found = {
             name: [at for at, cell in enumerate(titles) if title.fullmatch(cell)] for name, title in _TITLES.items()
         }
         self._is_onesignal = _ONESIGNAL_TITLES.issubset(titles)
-        self._states = state_columns(cells, self._active, self._warn_once)
+        self._states = state_columns(cells, self._active)
         if self._is_onesignal:  # its timezone is a number of seconds
             found["zone"] = [at for at in found["zone"] if titles[at] != "timezone"]
             if "devicetype" in titles and not found["provider"]:
                 self._columns["type"] = titles.index("devicetype")
         found["token"] += [at for at, title in enumerate(titles) if title == self._token_title]
-        others = {at: cell for at, cell in enumerate(cells) if titles[at] and at not in chain(*found.values())}
-        if self._user_title is None:
-            found["user"] = spreadsheets.user_columns(others)
-        else:
-            found["user"] = [at for at, title in enumerate(titles) if title == title_of(self._user_title)]
+        found["user"] = [self._user_column((number, cells), titles, taken={*chain(*found.values())})]
         listed = f"{', '.join(map(repr, cells)):.300}"
-        if len(found["user"]) != 1 or not (self._user_title or _is_of_person(titles[found["user"][0]])):
-            remedy = "Name it with --column" + ", or export the extra field external_user_id" * self._is_onesignal
-            raise BadRequest(f"line {number}: which of the columns {listed} has the users? {remedy}")
         found["token"] = self._token_columns(number, cells, titles, taken={*found["user"], *self._states})
         for name, columns in found.items():
             columns = [at for at in columns if titles[at] == name] or columns
@@ -274,6 +196,22 @@ class DeviceList:
         if ignored := [cell for at, cell in enumerate(cells) if cell and at not in used]:
             users = cells[self._columns["user"]]
             self.warnings.append(f"users are read from the column {users!r:.99}; ignored: {', '.join(ignored):.300}")
+
+    def _user_column(self, header: Line, titles: Sequence[str], *, taken: set[int]) -> int:
+        if self._user_title is not None:
+            return spreadsheets.user_column(header, range(len(titles)), self._user_title)
+        remedy = "Name it with --column"
+        if self._is_onesignal:
+            if "externaluserid" in titles:
+                return titles.index("externaluserid")
+            remedy += ", or export the extra field external_user_id"
+        free = [at for at, title in enumerate(titles) if at not in taken and not _LIKE_TOKEN.fullmatch(title)]
+        # --active may also name the users' column, to import only some users.
+        free = [at for at in free if at not in self._states or _is_of_person(titles[at])]
+        at = spreadsheets.user_column(header, free, None, remedy)
+        if not _is_of_person(titles[at]):
+            raise BadRequest(f"line {header[0]}: does the column {header[1][at]!r:.99} have the users? {remedy}")
+        return at
 
     def _token_columns(self, number: int, cells: Sequence[str], titles: Sequence[str], *, taken: set[int]) -> list[int]:
         """Returns the positions of the tokens' column, and raises `BadRequest` unless exactly one title fits.
@@ -344,8 +282,6 @@ class DeviceList:
                 raise BadRequest(f"it has no {name}{order}")
         user, token = row["user"], row["token"]
         spreadsheets.check_user_cell(user)
-        if spreadsheets.FORMATTED_ID.fullmatch(user):
-            raise BadRequest(made_a_number("user", user))
         if self._header is None and len(token) < _TOKEN_CHARACTERS_USUAL <= len(user):
             raise BadRequest("its user and token may be swapped: add a header, such as user,provider,token")
         self._long_users.add(number, user)
@@ -391,7 +327,7 @@ def _is_of_person(title: str) -> bool:
     """Whether a column with this ``title`` names the device's user. In a table of devices, a plain ``id`` or ``name``
     is the device's.
     """
-    is_own = title in ("name", "names") or spreadsheets.ROW_TITLE.fullmatch(title)
+    is_own = title in ("name", "names", "id", "ids", "uuid", "编号")
     return not is_own and bool(spreadsheets.USER_TITLE.fullmatch(title) or spreadsheets.OWNER_TITLE.fullmatch(title))
 
 

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from lanyinglog.errors import ConfigError
 from lanyinglog.push.addresses import parse_url
 from lanyinglog.push.providers.base import ProviderOption
-from lanyinglog.text.text_files import decode_pem
+from lanyinglog.text.text_files import check_pem
 
 URL_OPTION = ProviderOption(
     "url", "Send to this URL, such as a mock's. A login goes there too, but that of FCM goes to the key's token_uri."
@@ -48,7 +48,7 @@ def rsa_key(pem: str, name: str) -> rsa.RSAPrivateKey:
 
 
 def _private_key(pem: str, name: str) -> object:
-    text = decode_pem(pem.encode(errors="replace"), "PRIVATE KEY", name=name)
+    text = check_pem(pem, "PRIVATE KEY", name=name)
     try:
         return load_pem_private_key("\n".join(line.strip() for line in text.splitlines()).encode(), password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
