@@ -17,7 +17,7 @@ from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.tables import encode_key, encode_prefix
 from lanyinglog.format.topics import NOT_RESERVED, PUSH_PREFIX, check_filter, check_published
-from lanyinglog.gateway.routing.url_names import Name, NameKind, parse_name
+from lanyinglog.gateway.routing.url_names import parse_name
 from lanyinglog.text.text_files import why_not_json
 from lanyinglog.text.values import as_datetime, parse_count, parse_duration, parse_time
 
@@ -140,11 +140,7 @@ def key_prefix(text: str) -> str:
     return encode_prefix(text).decode()
 
 
-_NAME_PARSERS: Mapping[Callable[[str], Any], NameKind] = {
-    **dict.fromkeys((check_published, check_filter, last_topic), "topic"),
-    check_group: "group",
-    **dict.fromkeys((row_key, key_prefix), "key"),
-}
+_NAME_PARSERS = frozenset({check_published, check_filter, last_topic, check_group, row_key, key_prefix})
 """A parameter with one of these may contain a user's name, so its spelling is checked."""
 _LAST_CHARACTER = chr(0x10FFFF)
 """It ends the text after which a listing by prefix begins, which is nobody's name."""
@@ -160,43 +156,36 @@ class ParameterTable:
             (parameter, parameter.name.lower()) for parameter in parameters if parameter.location != "query"
         ]
 
-    def read(
-        self, in_path: Mapping[str, str], query: str, headers: Mapping[str, str]
-    ) -> tuple[dict[str, Any], list[Name]]:
-        """Returns the value of each parameter, and the raw spelling of the topics, groups and keys among them.
+    def read(self, in_path: Mapping[str, str], query: str, headers: Mapping[str, str]) -> dict[str, Any]:
+        """Returns the value of each parameter.
 
         Unknown query parameters are rejected, because the caller expects them to have an effect.
         """
         values, in_query = self._defaults.copy(), self._in_query
         given: dict[str, list[Any]] = {}
-        names: list[Name] = []
         pairs = _pairs(query) if query else ()
         for name, written in pairs:
             if name not in in_query:
                 raise BadRequest(f"unknown parameter {name!r:.99}; valid parameters: {', '.join(in_query) or 'none'}")
-            given.setdefault(name, []).append(_parsed(in_query[name], written, _decoded(written, unquote_plus), names))
+            given.setdefault(name, []).append(_parsed(in_query[name], written, _decoded(written, unquote_plus)))
         for parameter, header in self._others:
             if parameter.location == "path":
                 rest = in_path[parameter.name]
                 if rest.endswith("/"):  # usually an accidental trailing slash, naming a topic that nobody reads
                     raise BadRequest(f"the {parameter.name} {rest!r:.99} ends with a slash: remove it, or write %2F")
-                values[parameter.name] = _parsed(parameter, rest, _decoded(rest, unquote), names)
+                values[parameter.name] = _parsed(parameter, rest, _decoded(rest, unquote))
             elif header in headers:
                 values[parameter.name] = parameter.parse(headers[header])
         for name, found in given.items():
             values[name] = _value(in_query[name], found)
-        return values, names
+        return values
 
 
-def _parsed(parameter: Parameter, written: str, text: str, names: list[Name]) -> Any:
-    """Parses ``text`` as the value of ``parameter``. If that is a topic, a group or a key, its spelling is added to
-    ``names``.
-    """
-    kind = _NAME_PARSERS.get(parameter.parse)
-    if kind is None or (parameter.parse is last_topic and text.endswith(_LAST_CHARACTER)):
+def _parsed(parameter: Parameter, written: str, text: str) -> Any:
+    """Parses ``text`` as the value of ``parameter``. A topic, a group or a key is also checked as it is ``written``."""
+    if parameter.parse not in _NAME_PARSERS or (parameter.parse is last_topic and text.endswith(_LAST_CHARACTER)):
         return parameter.parse(text)
-    names.append(Name(parameter.name, written, kind))
-    return parse_name(names[-1], text, parameter.parse)
+    return parse_name(parameter.name, written, text, parameter.parse)
 
 
 def _value(parameter: Parameter, given: Sequence[Any]) -> Any:

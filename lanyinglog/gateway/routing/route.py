@@ -108,7 +108,7 @@ class RouteIndex:
                 continue
             if f"&{TOKEN.name}=" in f"&{request.query}" and TOKEN not in route.parameters:
                 raise BadRequest(f"this URL must not contain a token, because URLs end up in logs: {IN_HEADER}")
-            request.values, request.names = parameters.read(in_path, request.query, request.headers)
+            request.values = parameters.read(in_path, request.query, request.headers)
             return route
 
         methods = {route.method for route, _ in routes if route.match(path) is not None}
