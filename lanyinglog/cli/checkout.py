@@ -13,12 +13,10 @@ from __future__ import annotations
 import hashlib
 import importlib.util
 import os
-import re
 import shlex
 import shutil
 import subprocess
 import sys
-import sysconfig
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -49,10 +47,6 @@ _IMPORTS = (
     "wsproto",
     "zstandard",
 )
-_COMPILED = re.compile(
-    r"\b(argon2.cffi.bindings|cffi|cryptography|google.crc32c|lmdb|lz4|msgpack|msgspec|pycurl|zstandard)-\S+\.tar\.gz"
-)
-"""How pip names the source of a dependency that has compiled parts, which it takes only if there is no wheel."""
 NO_VENV_VARIABLE = "LANYINGLOG_NO_VENV"
 _INSIDE_VARIABLE = "LANYINGLOG_INSIDE_VENV"  # set in the re-executed process, to prevent an exec loop
 _NEWER = [f"python3.{minor}" for minor in range(20, PYTHON_MIN[1] - 1, -1)]
@@ -124,7 +118,7 @@ def _is_of_this_python(python: Path) -> bool:
 
 
 def _make(python: Path, extra: str | None) -> None:
-    print("setting up .venv (first run only, up to a minute) ...", file=sys.stderr, flush=True)
+    print("setting up .venv (first run only: a minute, or more if pip compiles) ...", file=sys.stderr, flush=True)
     _stamp_file(extra).unlink(missing_ok=True)
     if ENVIRONMENT.exists() and not _is_of_this_python(python):
         shutil.rmtree(ENVIRONMENT)  # venv would keep the links to the other interpreter, and mix the two
@@ -144,35 +138,18 @@ def _make(python: Path, extra: str | None) -> None:
 def _call(command: list[str], purpose: str) -> None:
     environment = {key: value for key, value in os.environ.items() if key not in ("PYTHONPATH", "PYTHONHOME")}
     # pip's warnings and notices are about pip. They help only if something has failed.
-    output, compiled = [], []
-    with subprocess.Popen(
+    result = subprocess.run(
         command,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         env=environment,
         errors="replace",
-    ) as process:
-        for line in process.stdout or ():
-            output.append(line)
-            found = _COMPILED.search(line)
-            if found and found[1] not in compiled:
-                compiled.append(found[1])
-                print(
-                    f"{found[1]} has no wheel for this Python and platform: compiling it may take minutes ...",
-                    file=sys.stderr,
-                    flush=True,
-                )
-    if process.returncode != 0:
-        sys.stderr.writelines(output)
-        why = f"{shlex.join(command)} exited with code {process.returncode}"
-        _give_up(f"could not {purpose}: {why}{_advice_on_compiling(compiled) if compiled else ''}")
-
-
-def _advice_on_compiling(packages: list[str]) -> str:
-    compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()[0]
-    lack = "" if shutil.which(compiler) else f", and the C compiler {compiler} is missing"
-    return f"\n{' and '.join(packages)} must be compiled here{lack}. docs/installing.md says what to install"
+        check=False,
+    )
+    if result.returncode != 0:
+        sys.stderr.write(result.stdout)
+        _give_up(f"could not {purpose}: {shlex.join(command)} exited with code {result.returncode}")
 
 
 def _give_up(message: str) -> None:

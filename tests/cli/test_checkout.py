@@ -71,13 +71,3 @@ def test_what_pip_prints_is_shown_only_if_it_fails(capfd: pytest.CaptureFixture[
     with pytest.raises(SystemExit):
         checkout._call(["sh", "-c", pip, "1"], "install")
     assert capfd.readouterr().err.startswith("notice\nWARNING\nlanyinglog: could not install: ")
-
-
-def test_compiling_is_announced_and_a_missing_compiler_is_named(capfd, monkeypatch):
-    monkeypatch.setenv("CC", "no-such-cc -O2")
-    pip = "echo Downloading pysyncobj-0.3.15.tar.gz; echo Using cached lmdb-3.0.0.tar.gz; exit 1"
-    with pytest.raises(SystemExit):
-        checkout._call(["sh", "-c", pip], "install")
-    first, *_, last = capfd.readouterr().err.splitlines()
-    assert first.startswith("lmdb has no wheel")
-    assert last.startswith("lmdb must be compiled here, and the C compiler no-such-cc is missing")
