@@ -29,11 +29,13 @@ from lanyinglog.cli.terminal.stdio import OutputLost
 from lanyinglog.errors import ConfigError, LanyingError, Outcome, Unavailable
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.net.address import CLIENT_LISTEN, CLIENT_PORT, Address, parse_addresses
-from lanyinglog.process.settings import ENVIRONMENT_PREFIX, NEARLY
+from lanyinglog.process.settings import ENVIRONMENT_PREFIX
 from lanyinglog.text import escaping, values
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 Decorator = Callable[[Decorated], Decorated]
+NEARLY = 0.9
+"""A variable this similar to another must be a spelling mistake of one or two letters."""
 
 
 class Command(click.Command):
@@ -126,17 +128,22 @@ def _reject_misspelt(context: click.Context) -> None:
     send the command to the wrong cluster.
     """
     own = {str(param.envvar) for param in context.command.params if param.envvar}
+    if context.command.name in ("node", "edge"):  # an edge has most of a node's variables, and often its environment
+        own.update(_node_variables())
     unknown = [name for name in os.environ if name.startswith(ENVIRONMENT_PREFIX) and name not in own]
     if f"{ENVIRONMENT_PREFIX}URL" in unknown and f"{ENVIRONMENT_PREFIX}SERVER" in own - os.environ.keys():
         why = f"the cluster is chosen by --dir, --server or {ENVIRONMENT_PREFIX}SERVER"
         warn(f"{ENVIRONMENT_PREFIX}URL is ignored: {why}", form=context.params.get("form") or "auto")
     for name in unknown:
-        if not (near := difflib.get_close_matches(name, own, 1, cutoff=NEARLY)):
-            continue
-        from lanyinglog.node.settings import VARIABLES  # most commands start faster without it
-
-        if name not in {*VARIABLES, *_variables(context.find_root().command, context)}:
+        near = difflib.get_close_matches(name, own, 1, cutoff=NEARLY)
+        if near and name not in {*_node_variables(), *_variables(context.find_root().command, context)}:
             raise ConfigError(f"unknown variable {name}; did you mean {near[0]}?")
+
+
+def _node_variables() -> Iterable[str]:
+    from lanyinglog.node.settings import VARIABLES  # most commands start faster without it
+
+    return VARIABLES
 
 
 def _check_unused_tls(context: click.Context) -> None:

@@ -19,8 +19,6 @@ from lanyinglog.text.text_files import read_text
 
 ENVIRONMENT_PREFIX = "LANYINGLOG_"
 TLS_KEYS = ("tls_cert", "tls_key", "tls_ca")
-NEARLY = 0.9
-"""A variable this similar to a key must be a spelling mistake of one or two letters."""
 
 Parsers = Mapping[str, "Callable[[str, Any], Any] | Parsers"]
 """For each key, a function from `parsers`. For a table of the file, the parsers of its keys."""
@@ -120,14 +118,3 @@ def _toml_hint(text: str, complaint: str) -> str:
         return "; that line is a Markdown code fence: remove it, and the one at the end"
     hidden = next((character for character in line if not character.isprintable() and character != "\t"), None)
     return "" if hidden is None else f"; that line has the invisible character U+{ord(hidden):04X}"
-
-
-def refuse_misspelt(environ: Mapping[str, str], variables: Sequence[str]) -> None:
-    """Raises `ConfigError` for a variable that is nearly one of ``variables``. Other unknown ones are ignored, because
-    they may belong to other commands.
-    """
-    for name in environ:
-        if name.startswith(ENVIRONMENT_PREFIX) and name not in variables:
-            near = difflib.get_close_matches(name, variables, 1, cutoff=NEARLY)
-            if near and not name.startswith(near[0]):
-                raise ConfigError(f"environment: unknown variable {name}; did you mean {near[0]}?")

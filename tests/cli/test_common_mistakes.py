@@ -45,6 +45,7 @@ def no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
         ("PORT=tcp://10.0.0.1:7420", ["dev"], "LANYINGLOG_PORT: 'tcp://10.0.0.1:7420' is not a valid number"),
         ("TIMEOUT=soon", ["status"], "LANYINGLOG_TIMEOUT: 'soon' is not"),
         ("SERVERS=log1", ["status"], "unknown variable LANYINGLOG_SERVERS; did you mean LANYINGLOG_SERVER?"),
+        ("CONECTIONS_MAX=5", ["node"], "LANYINGLOG_CONECTIONS_MAX; did you mean LANYINGLOG_CONNECTIONS_MAX?"),
         (
             "",
             ["publish", "a", "hello", "big world"],

@@ -159,7 +159,6 @@ def test_a_mistake_in_the_file_is_named(tmp_path: Path, text: str, expected_text
             "LANYINGLOG_CONNECTIONS_MAX: connections_max must be a number",
         ),
         ({"LANYINGLOG_PEERS": "n1"}, {}, "LANYINGLOG_PEERS: peers.n1 must be host:port"),
-        ({"LANYINGLOG_CONECTIONS_MAX": "5"}, {}, "LANYINGLOG_CONECTIONS_MAX; did you mean LANYINGLOG_CONNECTIONS_MAX?"),
         ({}, {"connections_max": "many"}, "flags: connections_max must be a number, not 'many'"),
         ({}, {"conections_max": "5"}, "flags: unknown key 'conections_max'; did you mean connections_max?"),
         ({}, {"peer_listen": "x:y"}, "flags: peer_listen must be host:port"),

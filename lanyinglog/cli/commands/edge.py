@@ -14,8 +14,6 @@ from lanyinglog.cli.options import Command, option
 from lanyinglog.cli.server_options import limit_option, limits_of, open_network_option, public_port_options
 from lanyinglog.cli.terminal import output
 from lanyinglog.edge.settings import load_edge_config
-from lanyinglog.node.settings import VARIABLES
-from lanyinglog.process.settings import refuse_misspelt
 
 
 @click.command(cls=Command)
@@ -42,7 +40,6 @@ def edge(file: Path | None, limits: tuple[str, ...], only_checks: bool, lock_dir
     at any time. Flags override LANYINGLOG_<KEY> variables, which override --config. See docs/edges.md.
     """
     config = load_edge_config(file, environ=os.environ, flags={**flags, **limits_of(limits)})
-    refuse_misspelt(os.environ, VARIABLES)  # an edge has most of a node's variables, and often its environment
     with ExitStack() as stack:
         if lock_dir is not None:
             stack.enter_context(claim(lock_dir, node=config.name or "edge"))
