@@ -43,9 +43,9 @@ def check_timeout(timeout: Duration) -> float:
 
 
 def refuse_mqtt_wildcards(filters: str | Sequence[str]) -> None:
-    """Raises `BadTopic` for a filter that has an MQTT wildcard, `#` or `+`, as a level. The ``filters`` must be valid.
+    """Raises `BadTopic` for a filter that has an MQTT wildcard, `#` or `+`, as a level.
 
-    A reader with such a filter would wait for ever, while retention takes its messages.
+    A reader with such a filter would wait for ever, while retention takes its messages. A log would get none.
     """
     for filter in [filters] if isinstance(filters, str) else filters:
         if {"#", "+"} & set(filter.replace("/", ".").split(".")):

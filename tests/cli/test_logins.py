@@ -14,7 +14,6 @@ from support.mqtt_client import PacketClient
 
 import lanyinglog
 from lanyinglog.access.tokens import new_key
-from lanyinglog.cli.commands.keys import _from_mqtt
 from lanyinglog.mqtt.protocol.packets import V5, ConnackPacket, ConnectPacket, ReasonCode
 from lanyinglog.net.address import MQTT_PORT_OFFSET, PAGES_PORT_OFFSET, WEB_PORT_OFFSET
 
@@ -64,12 +63,3 @@ def test_the_commands_show_the_topics_and_destroy_no_login_unasked(cli):
     assert "--replace" in cli("login", "add", "a@b.c", "--key", "devices").err
     assert "--yes" in cli("key", "revoke", "devices").err
     assert cli("key", "revoke", "devices", "--yes").rows == [{"key": "devices", "removed_logins": 1}]
-    assert "write 'tele.>'" in cli("key", "set", "devices", "--publish", "tele/#").err
-
-
-@pytest.mark.parametrize(
-    ("right", "meant"),
-    [("tele/{sub}/+/v1.2", "tele.{sub}.*.v1~2E2"), ("#", ">"), ("a.+.b", "a.*.b"), ("a.b/c.>", None), ("c++", None)],
-)
-def test_a_right_in_the_spelling_of_mqtt_is_translated(right, meant):
-    assert _from_mqtt(right) == meant

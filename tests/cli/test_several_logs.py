@@ -118,10 +118,10 @@ def test_topics_that_have_messages_get_no_log_until_they_are_purged(cluster: Clu
     assert [route.name for route in client.logs()] == ["quotes"]
 
 
-@pytest.mark.parametrize(("pattern", "warns"), [("sensors/#", True), ("a/+/b", True), ("c#.*", False)])
-def test_a_filter_with_the_wildcards_of_mqtt_gets_a_warning(cluster: Cluster, pattern: str, warns: bool):
+@pytest.mark.parametrize(("pattern", "is_refused"), [("sensors/#", True), ("a/+/b", True), ("c#.*", False)])
+def test_a_filter_with_the_wildcards_of_mqtt_is_refused(cluster: Cluster, pattern: str, is_refused: bool):
     planned = command(cluster, "log", "create", "other", "--topics", pattern, "--dry-run")
-    assert planned.code == 0 and ("MQTT's a/+/# is a.*.> here" in planned.err) == warns
+    assert (planned.code != 0) == ("MQTT's a/+/# is a.*.> here" in planned.err) == is_refused
 
 
 def test_a_port_that_another_program_has_is_skipped_or_named(cluster: Cluster):

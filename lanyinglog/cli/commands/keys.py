@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from codecs import BOM_UTF8
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -28,8 +27,6 @@ from lanyinglog.format.tables import check_right
 from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.tokens.access import JWKS
 from lanyinglog.machine.tokens.key import USER
-from lanyinglog.mqtt.protocol.names import log_filter
-from lanyinglog.mqtt.protocol.packets import PacketError
 from lanyinglog.process.written_files import write_private
 from lanyinglog.text.text_files import FILE_BYTES_MAX, decode_pem, read_pem, read_text
 
@@ -289,22 +286,6 @@ def _warn_of_placeholders(given: dict[str, Any], form: str) -> None:
     for right in (granted for name in (*_FILTERS, "presence") for granted in given.get(name, ())):
         if unknown := unknown_placeholder(right):
             output.warn(f"{unknown} in {right!r} is plain text: the user is {USER}, and the room {{room}}", form=form)
-    for right in (granted for name in ("publish", "subscribe", "presence") for granted in given.get(name, ())):
-        if (meant := _from_mqtt(right)) is not None:
-            rule = "rights are spelt with . * > where MQTT has / + #"
-            output.warn(f"{right!r} does not cover that MQTT topic, because {rule}: write {meant!r}", form=form)
-
-
-def _from_mqtt(right: str) -> str | None:
-    """The log's spelling of a right that seems to have MQTT's."""
-    tokens = {*right.split(".")}
-    if not tokens & {"+", "#"} and ("/" not in right or tokens & {"*", ">"}):
-        return None
-    for separated in (right, right.replace(".", "/")) if "/" in right else (right.replace(".", "/"),):
-        levels = [{"*": "+", ">": "#"}.get(level, level) for level in separated.split("/")]
-        with suppress(PacketError):
-            return log_filter("/".join(levels)).pattern
-    return None
 
 
 def _public_key(file: BinaryIO) -> dict[str, str]:

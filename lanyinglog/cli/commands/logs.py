@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -16,6 +15,7 @@ from lanyinglog.cli.options import Command, Count, client_options, command_here
 from lanyinglog.cli.retention_limits import limits_in, shown_limits, warn_if_never_reached
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import shown_size
+from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.errors import Unavailable, UnknownLog
 from lanyinglog.format.routes import LOGS_MAX, MAIN
 from lanyinglog.limits import MEMBERS_MAX
@@ -24,7 +24,7 @@ from lanyinglog.push.webhooks.webhook import GROUP_PREFIX
 
 _COLUMNS = ("log", "topics", "leader", "nodes", "messages", "bytes", "limits", "port_offset")
 _POLL_S = 0.1
-_MQTT_WILDCARD = re.compile(r"(^|/)[+#](/|$)")
+
 _ASK_S = 1.0
 _GONE_S = 10.0
 """How long a removal waits for the nodes that answer to delete their copies."""
@@ -69,8 +69,7 @@ def create(
     """
     arguments = {key: rest[key] for key in ("parts", "replicas", "port_offset", "purge")} | limits_in(rest)
     arguments |= {"nodes": nodes and [parse_node_id("--nodes", node.strip()) for node in nodes.split(",")]}
-    for pattern in filter(_MQTT_WILDCARD.search, filters):
-        output.warn(f"{pattern} matches only a topic of that very name: MQTT's a/+/# is a.*.> here", form=form)
+    refuse_mqtt_wildcards(filters)
     with connect(servers, timeout_s=timeout_s, form=form) as client:
         arguments |= {"name": name, "filters": list(filters)}
         if not (dry_run or yes):
