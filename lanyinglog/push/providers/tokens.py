@@ -20,9 +20,6 @@ _ESCAPE = re.compile(r"%[0-9A-Fa-f]{2}")
 _NEEDS_NO_ESCAPE = re.compile(r"[A-Za-z0-9._~:-]")
 """What RFC 3986 calls unreserved, and the colon in Chrome's endpoints."""
 _NOT_PRINTABLE = re.compile(r"[^!-~]")
-# NIST P-256 is y**2 = x**3 - 3x + b (mod p). Nodes check keys, and must not pay for importing `cryptography`.
-_P256_P = 2**256 - 2**224 + 2**192 + 2**96 - 1
-_P256_B = 0x5AC635D8AA3A93E7B3EBBD55769886BC651D06B0CC53B0F63BCE3C3E27D2604B
 
 
 def check_token(kind: str, token: str, keys: Mapping[str, str] | None = None) -> None:
@@ -83,14 +80,17 @@ def parse_endpoint(endpoint: str) -> HttpUrl:
 
 
 def _check_subscription(endpoint: str, keys: Mapping[str, str] | None) -> None:
+    from cryptography.hazmat.primitives.asymmetric import ec  # most clients start faster without it
+
     try:
         parse_url(endpoint)
     except ValueError as error:
         raise ValueError(f"the subscription's endpoint is not valid: {error}") from None
     point, _ = subscription_keys(keys)
-    x, y = int.from_bytes(point[1:33]), int.from_bytes(point[33:])
-    if point[0] != 4 or max(x, y) >= _P256_P or (y * y - x**3 + 3 * x - _P256_B) % _P256_P:
-        raise ValueError("the subscription's keys.p256dh is not a public key on the curve P-256")
+    try:
+        ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
+    except ValueError:
+        raise ValueError("the subscription's keys.p256dh is not a public key on the curve P-256") from None
 
 
 def subscription_keys(keys: Mapping[str, str] | None) -> tuple[bytes, bytes]:
