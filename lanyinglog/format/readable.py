@@ -1,4 +1,4 @@
-"""Shows escaped names in their own script, and finds the exact spelling of what a person has typed.
+"""Shows escaped names in their own script.
 
 ``room.%E4%B8%89`` is shown as ``room.三``. That is a valid topic too, and another one. So the readable form is only for
 people's eyes, and nothing here changes which topic a name means. ``web/dashboard`` has the same rules, and a test
@@ -10,16 +10,10 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Collection, Iterable
-from itertools import islice, product
+from collections.abc import Collection
 from urllib.parse import quote, unquote
 
-from lanyinglog.format.topics import topic_token
-
-SPELLINGS_MAX = 15
-"""Enough for four tokens in another script."""
 _ESCAPED_RUN = re.compile(r"(?:%[89A-F][0-9A-F])+")
-_NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 _MISLEADING = re.compile(
     r"[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u3164\ufe00-\ufe0f\uffa0\U000e0100-\U000e01ef"
     r"\u0660\u06f0\u119e\u1427\u1433\u318d\ua4f8-\ua4fb\ua78f\U00016f3f\U0001d16d]"
@@ -27,7 +21,6 @@ _MISLEADING = re.compile(
 """Letters, marks and digits that are invisible, and those that look like a dot or a wildcard."""
 _BRACKETS = "\uff08\uff09"
 """Full-width parentheses, which the names of Chinese classes often have."""
-_PLACEHOLDER = re.compile(r"(.*?)\{(?:sub|room(?::[\w-]+)?)\}(.*)")
 
 
 def readable(name: str) -> str:
@@ -56,40 +49,3 @@ def all_readable(names: Collection[str]) -> dict[str, str]:
     shown = {name: readable(name) for name in names}
     counts = Counter(shown.values())
     return {name: text if counts[text] == 1 else name for name, text in shown.items()}
-
-
-def exact_spellings(shown: str) -> list[str]:
-    """The other names that `readable` shows as ``shown``, beginning with the one in which every token is escaped."""
-    choices = [dict.fromkeys((_escaped(token), token)) for token in shown.split(".")]
-    return [name for tokens in islice(product(*choices), SPELLINGS_MAX) if (name := ".".join(tokens)) != shown]
-
-
-def _escaped(token: str) -> str:
-    return _NOT_ASCII.sub(lambda found: quote(found[0], errors="replace"), token)
-
-
-def spelling_in(rights: Iterable[str], typed: str) -> str | None:
-    """``typed``, escaped where one of ``rights`` has a user's or a room's name. None if that changes nothing."""
-    if typed.isascii():
-        return None
-    spellings = (_spelling_for(right.split("."), typed.split(".")) for right in rights)
-    return max((spelling for spelling in spellings if spelling and spelling != typed), key=len, default=None)
-
-
-def _spelling_for(right: list[str], tokens: list[str]) -> str | None:
-    if len(tokens) < len(right) and tokens[-1] != ">":
-        return None
-    exact = list(tokens)
-    for at, (wanted, token) in enumerate(zip(right, tokens, strict=False)):
-        if wanted in ("*", ">", token) or token in ("*", ">"):
-            continue
-        if found := _PLACEHOLDER.fullmatch(wanted):
-            name = token.removeprefix(found[1]).removesuffix(found[2])
-            if not name or found[1] + name + found[2] != token:
-                return None
-            exact[at] = found[1] + topic_token(unquote(name.encode(errors="replace"))) + found[2]
-        elif readable(wanted) == token:
-            exact[at] = wanted
-        else:
-            return None
-    return ".".join(exact)

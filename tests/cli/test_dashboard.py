@@ -102,9 +102,6 @@ def test_a_topic_is_shown_in_its_script_and_typing_that_never_reaches_another(cl
         browser.wait("document.querySelectorAll('#messages details').length === 2")
     assert [(row["topic"], row["messages"]) for row in run("topics", "班级.>", *server).rows] == [(exact, 2)]
     assert shown in run("topics", "--format", "table", *server).out.decode()
-    for words in (("publish", shown, "lost"), ("subscribe", shown, "--until", "last")):
-        refused = run(*words, *server)
-        assert refused.code == 2 and exact in refused.err
 
 
 @needs("Chromium")

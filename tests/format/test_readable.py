@@ -1,10 +1,11 @@
-"""Names are shown in their own script, and what was typed leads to the exact spelling."""
+"""Names are shown in their own script, unless that could mislead."""
 
 from __future__ import annotations
 
 import json
 import subprocess
 from pathlib import Path
+from urllib.parse import unquote
 
 import pytest
 from hypothesis import given
@@ -13,12 +14,10 @@ from support.prerequisites import needs
 
 import lanyinglog
 from lanyinglog import topic_token
-from lanyinglog.access.rights import Rights, Token
 from lanyinglog.cli.terminal.terminal_table import table_lines
-from lanyinglog.errors import BadTopic, Forbidden
-from lanyinglog.format.readable import exact_spellings, readable, spelling_in
+from lanyinglog.errors import BadTopic
+from lanyinglog.format.readable import readable
 from lanyinglog.format.topics import check_filter, check_topic
-from lanyinglog.machine.tokens.key import Key
 
 ROOM, USER = topic_token("三年级"), topic_token("李娜")
 DECODED = ["三年级", "三年级\uff081\uff09班", "Jörg", "Привет", "हिन्दी", "7b"]
@@ -54,33 +53,7 @@ def test_what_is_shown_is_printable_and_leads_back(names: list[str]) -> None:
     exact = ".".join(map(topic_token, names))
     shown = readable(exact)
     assert check_topic(shown).isprintable() and shown.count(".") == len(names) - 1
-    assert shown == exact or exact_spellings(shown)[0] == exact
-
-
-@pytest.mark.parametrize(
-    ("typed", "exact"),
-    [
-        ("room.三年级.chat.李娜", f"room.{ROOM}.chat.{USER}"),
-        ("room.三年级.作业", f"room.{ROOM}.作业"),
-        ("room.三年级.>", f"room.{ROOM}.>"),
-        ("room.三年级(1).>", f"room.{ROOM}%281%29.>"),
-        ("room.三年级%201.>", f"room.{ROOM}%201.>"),
-        ("user.李娜.inbox", f"user.{USER}.inbox"),
-        ("boards:三年级", f"boards:{ROOM}"),
-        ("user.王芳.inbox", None),
-        (f"room.{ROOM}.作业", None),
-        ("menu.三年级", None),
-    ],
-)
-def test_rights_tell_the_exact_spelling(typed: str, exact: str | None) -> None:
-    rights = ["room.{room}.>", "room.{room:speaker}.chat.{sub}", f"user.{USER}.>", "boards:{room}"]
-    assert spelling_in(rights, typed) == exact
-
-
-def test_a_refusal_has_the_exact_spelling() -> None:
-    rights = Rights.of(Token("web", "李娜", 0, 0), Key("public", subscribe=("user.{sub}.>",)))
-    with pytest.raises(Forbidden, match=f"which is written 'user.{USER}.inbox'"):
-        rights.check_subscribe(["user.李娜.inbox"])
+    assert [unquote(token) for token in shown.split(".")] == names
 
 
 def test_a_table_is_aligned_and_keeps_topics_apart_that_would_look_the_same() -> None:

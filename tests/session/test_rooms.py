@@ -24,7 +24,6 @@ async def test_a_refusal_names_the_missing_membership_or_role_and_nothing_else_o
         for asked, words in (
             (subscribe("room.8a.chat.*"), "not a member of the room '8a'"),
             (subscribe("room.%E4%B8%89.>"), "not a member of the room '三'"),
-            (subscribe("room.三.>"), "which is written 'room.%E4%B8%89.>'"),
             (subscribe("room.*.chat"), "name each room"),
             (subscribe("other"), "allowed: room.{room}.>"),
             (publish(message("room.7b.chat.anna")), "lacks the role speaker in the room '7b'"),

@@ -10,7 +10,6 @@ import click
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.options import Command, Count, command_here
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.fate import (
     FATES_LIMIT,
@@ -52,7 +51,6 @@ def fate(seq: int | None, topic: str | None, key: str | None, limit: int, client
         return
     if seq is not None or topic is None:
         raise ConfigError("give either SEQ, or --topic and perhaps --key")
-    escaped_names.check_topics(client, topic)
     found = client.fates(topic, key=key, limit=limit)
     _print_fates(found.messages, client, form)
     if not found.complete:

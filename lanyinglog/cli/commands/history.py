@@ -8,7 +8,6 @@ from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.messages import message_writer
 from lanyinglog.cli.options import Command, Count, Seq
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.history import COUNT_MAX, PAGE_MESSAGES, PAGE_MESSAGES_MAX
 
@@ -29,7 +28,6 @@ def history(filters: tuple[str, ...], limit: int, before: str | None, client: Cl
 
     To go further back, give the seq of the first one as --before.
     """
-    escaped_names.check_topics(client, *filters)
     page = client.history(filters, limit=limit, before=before)
     messages = page.messages
     while page.more and len(messages) < limit:  # a page ends early at its limit of bytes or of work
@@ -67,7 +65,6 @@ def count(filters: tuple[str, ...], after: tuple[int, ...], limit: int | None, c
         raise ConfigError(f"give --after once, or once for each of the {len(filters)} filters")
     if len(set(filters)) < len(filters):
         raise ConfigError("a filter is given twice")
-    escaped_names.check_topics(client, *filters)
     seqs = dict(zip(filters, (after or (0,)) * len(filters), strict=False))
     counts = client.count_many(seqs, limit=limit)
     rows = [

@@ -20,11 +20,10 @@ from lanyinglog.cli.terminal.units import (
     shown_size,
     spelt_age,
 )
-from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.diagnostics.holds import advice_for_hold, why_held
 from lanyinglog.diagnostics.reports import LogReport
-from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Trimmed
+from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, Trimmed
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.format.routes import MAIN, Routes, in_words
@@ -146,7 +145,11 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
     what = f"{at_least}{counted(sum(stat.messages for stat in stats), 'message')} of {counted(len(stats), 'topic')}"
     logs = Routes(client.logs()).logs_of([filter]) if stats else ()
     if not stats:
-        escaped_names.check_topics(client, filter)
+        # Tables show the names of users decoded. Typed that way, a purge would seem to erase a user, and erase nothing.
+        if not filter.isascii() and not _has_copies(client, filter):
+            error = BadTopic(f"no topic matches {filter}, so nothing was purged")
+            error.advice = "the names of users and rooms are escaped: type them as topics --format json shows them"
+            raise error
         output.note(f"lanyinglog: no topic with messages matches {filter}")
     if stats and not yes:
         output.confirm(
@@ -239,8 +242,6 @@ def _count(info: dict[str, Any], name: str) -> str:
 def topics(filter_: str, limit: int | None, client: Client, form: str) -> None:
     """List the topics that match FILTER, sorted by name, with message count, size and last seq."""
     stats = client.topics(filter_, limit=limit and limit + 1)
-    if not stats:
-        escaped_names.check_topics(client, filter_)
     as_text = output.local_time if output.is_table(form) else utc_time
     rows = [stat.as_dict() | {"last_time": as_text(stat.last_timestamp)} for stat in stats[:limit]]
     empty = "no topics yet" if filter_ == ">" else f"no topic matches {filter_}"

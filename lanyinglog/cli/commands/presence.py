@@ -15,7 +15,6 @@ from lanyinglog.cli.connect import with_client
 from lanyinglog.cli.options import Command, Count, option
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.stdio import raise_if_reader_gone
-from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import BadRequest, Forbidden
 
 if TYPE_CHECKING:
@@ -36,7 +35,6 @@ def presence(topic: str, once: bool, count: int | None, client: Client, form: st
     Only users with a token count. One goes offline 10 s after the last subscription. Above 1,000 users, only their
     number is printed.
     """
-    escaped_names.check_topics(client, topic)
     with client.presence(topic) as changes:
         if not changes.count:
             _warn_if_room(client, topic, form)

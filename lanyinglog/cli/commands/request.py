@@ -11,7 +11,6 @@ from lanyinglog.cli.connect import Connect, with_connect
 from lanyinglog.cli.messages import message_writer, parse_headers, read_payload
 from lanyinglog.cli.options import TakesNegativeText
 from lanyinglog.cli.terminal import stdio
-from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import OutcomeUnknown
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 from lanyinglog.format.topics import check_published
@@ -46,7 +45,6 @@ def request(
         payload = content.decode()  # so that it gets the content type of text
     key_bytes = None if key is None else stdio.argument_bytes(key)
     with connect() as client:
-        escaped_names.check_topics(client, topic)
         try:
             reply = client.request(topic, payload, key=key_bytes, headers=headers, reply_topic=reply_topic)
         except TimeoutError as timeout:

@@ -41,7 +41,6 @@ from lanyinglog.cli.options import Command, Count, command_here, option, parse_t
 from lanyinglog.cli.sigterm import ended_by_sigterm
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.stdio import raise_if_reader_gone, wait_until_read
-from lanyinglog.cli.warnings import escaped_names
 from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Rewound, Trimmed, UnknownGroup, UnknownLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.groups import Mode, check_group
@@ -146,7 +145,6 @@ def subscribe(
             ended_by_sigterm(),  # printed messages are acknowledged before exiting
             connect(log=log) as client,
         ):
-            escaped_names.check_topics(client, *filters)
             if start is not None:
                 _warn_if_group_exists(client, group, form)
             with client.work(group, list(filters) or None, mode=mode, start=position["start"]) as jobs:
@@ -155,7 +153,7 @@ def subscribe(
     with (
         connect(zone=zone, log=log) as client,
         _advising_on_retention(),
-        client.subscribe(_as_typed(client, filters), until=until, **position) as subscription,
+        client.subscribe(list(filters), until=until, **position) as subscription,
     ):
         if last_seq_file is not None and len(subscription.logs) > 1:
             logs = in_words(subscription.logs)
@@ -177,11 +175,6 @@ def subscribe(
             raise
         if last_seq_file is not None:
             _write(last_seq_file, f"{cut_at or subscription.last_seq}\n")
-
-
-def _as_typed(client: Client, filters: tuple[str, ...]) -> list[str]:
-    escaped_names.check_topics(client, *filters)
-    return list(filters)
 
 
 def _write(file: Path, text: str) -> None:
