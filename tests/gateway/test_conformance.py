@@ -18,7 +18,9 @@ from support.gateway.raw_responses import PAGE, Response, _response
 from support.memory_service import MemoryLogService
 
 from lanyinglog.access.tokens import new_key, sign
-from lanyinglog.gateway.http.http import HEAD_BYTES_MAX
+from lanyinglog.gateway.http.exchange import Exchange
+from lanyinglog.gateway.http.http import HEAD_BYTES_MAX, read_request
+from lanyinglog.gateway.http.responses import Refused
 from lanyinglog.gateway.openapi.openapi import SCHEMAS
 from lanyinglog.gateway.reads import read
 from lanyinglog.net.websocket import SUBPROTOCOL
@@ -81,6 +83,38 @@ async def test_the_metrics_port_keeps_the_same_rules() -> None:
 )
 async def test_a_request_gets_the_status_that_the_standard_names(sent: bytes, status: int) -> None:
     assert (await _answer(sent)).status == status
+
+
+def _head_of(size: int, line: str = "GET /live") -> bytes:
+    return request(line, b"", "A: " + "a" * (size - len(request(line, b"", "A: "))))
+
+
+@pytest.mark.parametrize(("size", "status"), [(HEAD_BYTES_MAX, 200), (HEAD_BYTES_MAX + 1, 431), (20_000, 431)])
+@pytest.mark.parametrize("line", ["GET /live", "HEAD /live"], ids=["plain", "h11"])
+async def test_a_head_is_refused_at_its_limit_also_behind_another_request(line: str, size: int, status: int) -> None:
+    first = request("POST /v1/topics/a", b"x" * 30_000).replace(b"Connection: close\r\n", b"")
+    async with served(MemoryLogService()) as address:
+        for before in (b"", first):
+            async with await trio.open_tcp_stream(*address) as stream:
+                await stream.send_all(before + _head_of(size, line))
+                answers = b"".join([part async for part in stream])
+            assert answers.rpartition(b"HTTP/1.1 ")[2].startswith(b"%d " % status)
+
+
+@pytest.mark.parametrize("at_first", [0, 1, 5_000, HEAD_BYTES_MAX, 30_000])
+async def test_the_limit_of_a_head_does_not_depend_on_how_it_arrives(at_first: int) -> None:
+    async def read_head(sent: bytes) -> object:
+        near, far = map(trio.SocketStream, trio.socket.socketpair())
+        async with near, far:
+            await far.send_all(sent[at_first:])
+            exchange = Exchange(sent[:at_first])
+            return exchange.plain_head or await read_request(near, exchange, within_s=60)
+
+    assert await read_head(_head_of(HEAD_BYTES_MAX) + b"x" * 9_000) is not None
+    for sent, status in ((_head_of(HEAD_BYTES_MAX + 1), 431), (request("GET /" + "a" * HEAD_BYTES_MAX), 414)):
+        with pytest.raises(Refused) as refusal:
+            await read_head(sent)
+        assert refusal.value.status == status
 
 
 async def test_a_blank_line_behind_a_body_is_ignored() -> None:

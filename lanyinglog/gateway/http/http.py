@@ -89,15 +89,24 @@ async def read_request(stream: trio.SocketStream, exchange: Exchange, *, within_
 
 
 def _next_head(connection: h11.Connection) -> object:
+    arrived = connection.trailing_data[0]
     try:
-        return connection.next_event()
+        event = connection.next_event()
     except h11.RemoteProtocolError as error:
-        status = HTTPStatus(error.error_status_hint)
-        if status != HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
-            raise explained(error) from None
-        if b"\n" not in connection.trailing_data[0][:HEAD_BYTES_MAX]:
-            status = HTTPStatus.REQUEST_URI_TOO_LONG
-        raise Refused(status, f"the URL and headers exceed {HEAD_BYTES_MAX} bytes") from None
+        if error.error_status_hint == HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
+            raise _too_long(arrived) from None
+        raise explained(error) from None
+    # h11 limits only a head that is incomplete. It takes one of any size whose end has arrived.
+    if len(arrived) - len(connection.trailing_data[0]) > HEAD_BYTES_MAX:
+        raise _too_long(arrived)
+    return event
+
+
+def _too_long(head: bytes) -> Refused:
+    status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
+    if b"\n" not in head[:HEAD_BYTES_MAX]:
+        status = HTTPStatus.REQUEST_URI_TOO_LONG
+    return Refused(status, f"the URL and headers exceed {HEAD_BYTES_MAX} bytes")
 
 
 def checked_head(request: h11.Request) -> Head:
