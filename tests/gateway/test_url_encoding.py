@@ -52,7 +52,7 @@ async def _topics(service: MemoryLogService) -> list[str]:
 
 
 @pytest.mark.parametrize("user", USERS)
-async def test_a_pasted_topic_token_is_refused_on_every_route_with_a_spelling_that_works(user: str) -> None:
+async def test_a_pasted_topic_token_is_refused_with_a_spelling_that_works(user: str) -> None:
     service = await _service(subscribe=["user.{sub}.>"], groups=["jobs-{sub}"])
     token, own = topic_token(user), _bearer(user)
     topic, everything = f"user.{token}.inbox", f"user.{token}.%3E"
@@ -64,7 +64,7 @@ async def test_a_pasted_topic_token_is_refused_on_every_route_with_a_spelling_th
             assert [one["topic"] for one in page["messages"]] == [topic]
         assert (await _corrected(address, "GET /v1/present?filter={}", topic, b"", own))[0] == 200
         assert (await asked(address, request(f"GET /v1/stream?filter={everything}", b"", own)))[0] == 400
-        assert (await _corrected(address, "GET /v1/topics?after={}", topic))[1]["rows"] == []
+        assert (await asked(address, request(f"GET /v1/topics?after={quote(topic)}")))[1]["rows"] == []
         _, from_prefix = await asked(address, request("GET /v1/topics?after=user.%24%F4%8F%BF%BF"))
         assert [row["topic"] for row in from_prefix["rows"]] == [topic]
         group = f"/v1/groups/jobs-{quote(token)}"

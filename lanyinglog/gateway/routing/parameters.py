@@ -185,7 +185,7 @@ def _parsed(parameter: Parameter, written: str, text: str) -> Any:
     """Parses ``text`` as the value of ``parameter``. A topic, a group or a key is also checked as it is ``written``."""
     if parameter.parse not in _NAME_PARSERS or (parameter.parse is last_topic and text.endswith(_LAST_CHARACTER)):
         return parameter.parse(text)
-    return parse_name(parameter.name, written, text, parameter.parse)
+    return parse_name(parameter.name, written, text, parameter.parse, is_key=parameter.parse in (row_key, key_prefix))
 
 
 def _value(parameter: Parameter, given: Sequence[Any]) -> Any:

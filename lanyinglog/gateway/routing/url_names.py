@@ -17,13 +17,14 @@ from lanyinglog.format.topics import check_published, topic_token
 _ESCAPED_DOT = re.compile(r"%2[Ee]")
 
 
-def parse_name(parameter: str, written: str, decoded: str, parse: Callable[[str], str]) -> str:
+def parse_name(parameter: str, written: str, decoded: str, parse: Callable[[str], str], *, is_key: bool) -> str:
     """Returns ``parse(decoded)``, or raises `BadTopic` with the right spelling if ``written`` has lost the escapes of a
     user's name. ``written`` is the value of ``parameter`` as the URL has it.
     """
     tokens = written.split(".")
     # Some encoders escape every dot, which is right. None escapes only some of them.
-    if len(tokens) > 1 and _ESCAPED_DOT.search(written):
+    # A row's key is often just a user's name, though, and anna may read the row anna.b.
+    if (is_key or len(tokens) > 1) and _ESCAPED_DOT.search(written):
         right = ".".join(_for_url(unquote(token)) if _ESCAPED_DOT.search(token) else token for token in tokens)
         raise BadTopic(
             f"the {parameter} has %2E, which a URL decodes to a dot, so it would be {decoded!r:.300}:"

@@ -145,7 +145,8 @@ async function publish({ topic, message }) {
   write($("result"), t`Waiting for the acknowledgement`)
   resume()
   try {
-    const answer = await fetch(`v1/topics/${encodeURIComponent(exactName(topic))}`, { method: "POST", headers, body: message })
+    const path = encodeURIComponent(exactName(topic)).replaceAll("%40", "@") // a node takes %40 for a user's lost escapes
+    const answer = await fetch(`v1/topics/${path}`, { method: "POST", headers, body: message })
     const reply = await answer.json()
     const stored = () => t`Message ${whole.format(reply.first_seq)} acknowledged: on disk on a majority of the nodes after ${whole.format(reply.seconds * 1000)} ms`
     write($("result"), answer.ok ? stored() : `${reply.outcome === "definite" ? t`Not stored` : t`Outcome unknown`}: ${reply.detail}: ${reply.advice}`)
