@@ -18,7 +18,7 @@ from lanyinglog.push.addresses import LOOPBACK, AddressPolicy
 from lanyinglog.push.http import HttpResponse
 from lanyinglog.push.providers.base import PushContent, Recipient, SendResult, Verdict
 from lanyinglog.push.providers.catalog import create_provider
-from lanyinglog.push.providers.tokens import from_base64, to_base64
+from lanyinglog.push.providers.tokens import check_token, from_base64, to_base64
 from lanyinglog.push.providers.webpush_encryption import CURVE, encrypt_with
 from lanyinglog.pusher.http.pool import open_pool
 from lanyinglog.pusher.provider_caller import ProviderCaller
@@ -295,6 +295,15 @@ def test_an_exception_in_a_provider_fails_only_its_request(mock):
     [
         ("fcm", 400, {"error": {"details": [{"fieldViolations": [{"field": "message.token"}]}]}}, FAIL, True),
         ("fcm", 400, {"error": {"details": [{"fieldViolations": [{"field": "message.data"}]}]}}, FAIL, False),
+        ("fcm", 400, {"error": {"details": [{"fieldViolations": [{"field": "message.fid"}]}]}}, FAIL, True),
+        (
+            "fcm",
+            400,
+            {"error": {"message": "The registration token is not a valid FCM registration token"}},
+            FAIL,
+            True,
+        ),
+        ("fcm", 400, {"error": {"status": "INVALID_ARGUMENT", "message": "Message is too big"}}, FAIL, False),
         ("huawei", 200, {"code": "80300007", "msg": "All the tokens are invalid"}, FAIL, True),
         ("huawei", 200, "a gateway's page", RETRY, False),
     ],
@@ -302,3 +311,22 @@ def test_an_exception_in_a_provider_fails_only_its_request(mock):
 def test_only_an_answer_that_blames_the_token_suspends_it(mock, name, status, answer, verdict, suspends):
     [result] = mock.providers[name].outcome(HttpResponse(status, {}, compact_json(answer)), [Recipient("anna")], 0)
     assert (result.verdict, result.suspend) == (verdict, suspends)
+
+
+@pytest.mark.parametrize("flaw", ["off the curve", "hybrid", "compressed", "zeros"])
+def test_a_subscription_needs_an_uncompressed_point_of_p256(flaw):
+    numbers = ec.generate_private_key(ec.SECP256R1()).public_key().public_numbers()
+    x, y = numbers.x.to_bytes(32), numbers.y.to_bytes(32)
+    flawed = {
+        "off the curve": b"\4" + x + (numbers.y ^ 1).to_bytes(32),
+        "hybrid": bytes([6 + numbers.y % 2]) + x + y,
+        "compressed": b"\2" + x + y,
+        "zeros": bytes(65),
+    }
+
+    def check(point):
+        check_token("webpush", "https://push.example/a", {"p256dh": to_base64(point), "auth": to_base64(bytes(16))})
+
+    check(b"\4" + x + y)
+    with pytest.raises(ValueError, match="curve P-256"):
+        check(flawed[flaw])

@@ -180,9 +180,13 @@ def _failure(response: HttpResponse, now: float) -> SendResult:
     return SendResult(Verdict.FAIL, reason, too_large=status in (400, 413))  # no code tells the size from the token
 
 
-def _blames_token(error: object) -> bool:
+def _blames_token(error: dict[str, Any]) -> bool:
+    """Whether ``error`` says that the token is invalid. Its code can't tell, because faults of a message share it."""
+    if "not a valid FCM registration token" in str(error.get("message")):
+        return True
     violations = (violation for detail in members(error, "details") for violation in members(detail, "fieldViolations"))
-    return any(isinstance(violation, dict) and violation.get("field") == "message.token" for violation in violations)
+    fields = (violation.get("field") for violation in violations if isinstance(violation, dict))
+    return any(field in ("message.token", "message.fid") for field in fields)
 
 
 def _fcm_code(details: object) -> object:
