@@ -12,6 +12,8 @@ from sys import modules
 from typing import Any, Protocol, TypeVar
 
 from lanyinglog._version import __version__
+from lanyinglog.format.topics import is_reply
+from lanyinglog.net.address import Address
 
 API = "opentelemetry.trace"
 T = TypeVar("T")
@@ -45,8 +47,11 @@ def with_context(headers: Mapping[str, str] | None) -> Mapping[str, str] | None:
 def _span(operation: str, topic: str | None, attributes: Mapping[str, Any], **more: Any) -> AbstractContextManager[Any]:
     from opentelemetry import trace
 
-    named = {"system": "lanyinglog", "operation.name": operation, "operation.type": operation}
+    named: dict[str, object] = {"system": "lanyinglog", "operation.name": operation, "operation.type": operation}
     named |= {} if topic is None else {"destination.name": topic}
+    if topic is not None and is_reply(topic):  # it is random, and backends need the names of spans to be few
+        named |= {"destination.temporary": True, "destination.anonymous": True}
+        topic = None
     return trace.get_tracer("lanyinglog", __version__).start_as_current_span(
         operation if topic is None else f"{operation} {topic}",
         kind=trace.SpanKind.PRODUCER if operation == "send" else trace.SpanKind.CONSUMER,
@@ -102,6 +107,16 @@ def _continued(parent: Any, span: Callable[[], AbstractContextManager[Any]]) -> 
             yield begun
     finally:
         context.detach(token)
+
+
+def set_server(span: Any, server: Address | None) -> None:
+    """Names the node that has stored or delivered the message of ``span``, if it is known."""
+    if server is not None:
+        span.set_attributes({"server.address": server.host, "server.port": server.port})
+
+
+def set_group(span: Any, group: str) -> None:
+    span.set_attribute("messaging.consumer.group.name", group)
 
 
 def mark_failed(span: Any, error_type: str, reason: str) -> None:

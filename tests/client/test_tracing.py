@@ -39,6 +39,8 @@ async def fail():
             raise KeyError
 asyncio.run(fail())
 
+with tracer.start_as_current_span("answer"):
+    client.publish("_reply.7f3a", b"")
 spans = exporter.get_finished_spans()
 
 def cancelled(job):
@@ -76,9 +78,16 @@ def test_a_trace_goes_on_from_publish_to_handler():
         "send orders": ["PRODUCER", "checkout", 0],
         "process orders": ["CONSUMER", "send orders", 1],
         "process invoices": ["CONSUMER", "process orders", 1],
+        "answer": ["INTERNAL", None, 0],
+        "send": ["PRODUCER", "answer", 0],
     }
     assert spans["process invoices"][3]["error.type"] == "KeyError"
-    assert spans["send orders"][3] == {
+    assert spans["send"][3]["messaging.destination.temporary"] is True
+    host, _, port = cluster.servers.rpartition(":")
+    server = {"server.address": host, "server.port": int(port)}
+    for name, group in (("process orders", "billing"), ("process invoices", "mail")):
+        assert spans[name][3].items() >= (server | {"messaging.consumer.group.name": group}).items()
+    assert spans["send orders"][3] == server | {
         "messaging.system": "lanyinglog",
         "messaging.operation.name": "send",
         "messaging.operation.type": "send",

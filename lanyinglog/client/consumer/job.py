@@ -30,6 +30,9 @@ class Owner(Protocol):
     def log(self) -> str:
         """The log of its group."""
 
+    def _describe_in(self, span: object) -> None:
+        """Gives ``span`` the attributes of this worker's group and server."""
+
     def _enter_handler(self) -> None:
         """Notes that the current task or thread handles this worker's jobs. See `GivenJobs.enter`."""
 
@@ -277,6 +280,7 @@ class Job:
 def span_of(jobs: Sequence[Job]) -> Iterator[None]:
     """A span for processing ``jobs``, which is marked if one of them fails."""
     with tracing.process_span(*jobs) as span:
+        jobs[0]._owner._describe_in(span)
         without_span = [job for job in jobs if job._span is None]
         for job in without_span:
             job._span = span
