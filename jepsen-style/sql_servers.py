@@ -79,10 +79,10 @@ class SqlServer:
             os.chown(directory, nobody.pw_uid, nobody.pw_gid)
             self._as_user = {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
 
-    def create_database(self) -> str:
-        """The URL of a new, empty database, in the form that ``--database`` takes."""
+    def create_database(self, options: str = "") -> str:
+        """The URL of a new, empty database, in the form that ``--database`` takes. ``options`` are SQL."""
         name = f"shop{next(self._numbers)}"
-        self._execute(f"CREATE DATABASE {name}")
+        self._execute(f"CREATE DATABASE {name} {options}")
         return self._url(name)
 
     def start(self) -> None:

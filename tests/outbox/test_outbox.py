@@ -9,7 +9,10 @@ import re
 import runpy
 import secrets
 import signal
+import socket
 import sqlite3
+import ssl
+import struct
 import subprocess
 import sys
 import time
@@ -325,7 +328,8 @@ async def test_a_refused_row_is_set_aside_with_its_reason_and_stops_no_other(
         ({"topic": shop.topic, "payload": "x", "headers": "{"}, "headers is not JSON"),
         ({"topic": shop.topic, "payload": "x", "headers": "[]"}, "JSON object"),
         ({"topic": shop.topic, "payload": "x", "headers": '{"a": 1}'}, "text to text"),
-        ({"topic": shop.topic, "payload": "茶" * 400_000}, f"more than {MESSAGE_BYTES_MAX} bytes"),
+        ({"topic": shop.topic, "payload": "茶" * 400_000}, f"at most {MESSAGE_BYTES_MAX}"),
+        ({"topic": shop.topic, "payload": "茶" * 1_500_000}, f"more than {MESSAGE_BYTES_MAX} bytes"),
         ({"notify_user": "anna", "payload": '{"titel": "x"}'}, "no field 'titel'"),
         ({"topic": f"closed.{shop.prefix}", "payload": "allowed later"}, "'till' may not publish to 'closed."),
     ]
@@ -365,6 +369,75 @@ async def test_rows_beyond_one_batch_are_published_in_order(shop: Shop, client: 
     relay = OutboxRelay(shop.table, client)
     await shop.drain(relay)
     assert await shop.texts(client) == payloads and relay.published == len(payloads)
+
+
+@pytest.fixture
+def encoded_shop(
+    request: pytest.FixtureRequest, tmp_path: Path, server_of: Callable[[str], SqlServer]
+) -> Iterator[Shop]:
+    """A shop whose database is SQLite in UTF-16, or PostgreSQL in another encoding."""
+    if request.param == "UTF-16":
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as created:
+            created.executescript("PRAGMA encoding = 'UTF-16'; CREATE TABLE orders (id)")
+        made = Shop(f"sqlite:///{tmp_path}/shop.db")
+    else:
+        url = server_of("postgresql").create_database(f"ENCODING {request.param} TEMPLATE template0")
+        made = Shop(f"{url}?client_encoding=utf8")
+    yield made
+    made.engine.dispose()
+    made.table.database.engine.dispose()
+
+
+@pytest.mark.parametrize(
+    ("encoded_shop", "letter"), [("WIN1252", "€"), ("EUC_CN", "茶"), ("UTF-16", "茶")], indirect=["encoded_shop"]
+)
+@pytest.mark.trio
+async def test_valid_rows_are_published_in_any_encoding(encoded_shop: Shop, letter: str, client: Client) -> None:
+    payloads = [*[letter * 30_000] * 40, letter * 340_000, "x" * 1_000_000]
+    encoded_shop.order(*payloads)
+    await encoded_shop.drain(OutboxRelay(encoded_shop.table, client))
+    assert encoded_shop.left() == [] and await encoded_shop.texts(client) == payloads
+
+
+@pytest.mark.parametrize("encoded_shop", ["SQL_ASCII", "WIN1252"], indirect=True)
+@pytest.mark.trio
+async def test_text_that_has_no_utf8_fails_only_its_row(encoded_shop: Shop, client: Client) -> None:
+    shop, bad = encoded_shop, r"convert_from('\x81', getdatabaseencoding())"
+    refused = [
+        ("topic, payload", f"{bad}, 'x'"),
+        ("topic, payload", f"'{shop.topic}', {bad}"),
+        ("topic, payload_bytes, message_key", f"'{shop.topic}', 'x', {bad}"),
+        ("topic, payload, headers", f"""'{shop.topic}', 'x', '{{"a": "' || {bad} || '"}}'"""),
+        ("notify_user, payload", f"""'anna', '{{"title": "' || {bad} || '"}}'"""),
+        ("notify_user, payload", f"""{bad}, '{{"title": "x"}}'"""),
+    ]
+    for number, (columns, values) in enumerate(refused):
+        shop.execute(f"INSERT INTO lanyinglog_outbox ({columns}) VALUES ({values})")
+        shop.order(f"thé {number}")
+    await shop.drain(OutboxRelay(shop.table, client))
+    assert await shop.texts(client) == [f"thé {number}" for number in range(len(refused))]
+    listed = run("outbox", "list", "--database", shop.url).rows
+    assert ["converted to UTF-8" in row["reason"] for row in listed] == [True] * len(refused)
+
+
+@pytest.mark.parametrize("encoded_shop", ["LATIN1"], indirect=True)
+@pytest.mark.trio
+async def test_escapes_in_a_rows_json_do_not_stop_the_relay(encoded_shop: Shop, client: Client) -> None:
+    encoded_shop.insert(notify_user="anna", payload=r'{"\u8336": "x"}')
+    encoded_shop.insert(notify_user="anna", payload=r'{"title": "x", "data": {"a": "\ud800"}}')
+    encoded_shop.insert(topic=encoded_shop.topic, payload="x", headers=r'{"a": "\ud800"}')
+    encoded_shop.order("tea")
+    await encoded_shop.drain(OutboxRelay(encoded_shop.table, client))
+    assert await encoded_shop.texts(client) == ["tea"]
+    assert r"no field '\u8336'" in encoded_shop.left()[0][-1]
+
+
+@pytest.mark.trio
+async def test_a_backlog_of_notifications_for_long_names_is_not_set_aside(shop: Shop, client: Client) -> None:
+    row = {"user": "李" * 35, "payload": json.dumps({"title": "x", "body": "x" * 1_800})}
+    shop.execute("INSERT INTO lanyinglog_outbox (notify_user, payload) VALUES (:user, :payload)", *[row] * 500)
+    await shop.drain(OutboxRelay(shop.table, client))
+    assert shop.left() == []
 
 
 # --------------------------------------------------------------------------------------------------------- exactly once
@@ -761,6 +834,9 @@ def test_the_printed_schema_is_that_of_init_and_errors_have_no_password(shop: Sh
         ("postgresql://shop:hunter2/shop", "must be postgresql://"),
         ("postgresql://shop:a@hunter2@db/shop", "%40"),
         ("mysql://shop:hunter2@db/shop?connect_timeout=soon", "an option of mysql://db/shop is invalid"),
+        ("postgresql://shop:hunter2,db/shop", "must be postgresql://"),
+        ("mysql://shop:hunter2@db/shop?ssl_mode=VERIFY_IDENTITY", "no option 'ssl_mode'"),
+        ("mysql://shop:hunter2@db/shop?ssl_disabled=true&ssl_verify_identity=true", "remove one"),
         ("sqlite://", "sqlite:///RELATIVE"),
     ],
 )
@@ -898,20 +974,75 @@ def test_the_documented_consumer_writes_each_message_once(shop: Shop, node: Node
     assert shop.execute("SELECT order_id FROM sales ORDER BY order_id") == [(0,), (1,), (2,), (3,)]
 
 
+def _logs_in(files: TlsFiles | None, query: str) -> bool:
+    """Whether a relay sends its login to a stand-in for MySQL that has these certificates, or that offers no TLS."""
+    abilities = 0xF7FF if files is None else 0xFFFF
+    greeting = b"\x0a8.4.0\0" + struct.pack("<I8sxHBHHB10x13s", 1, b"a" * 8, abilities, 255, 2, 255, 21, b"b" * 12)
+    greeting += b"mysql_native_password\0"
+
+    def receive_login() -> bytes:
+        with suppress(OSError), listener.accept()[0] as link:
+            link.sendall(struct.pack("<I", len(greeting)) + greeting)
+            if files is None:
+                return link.recv(4_096)
+            link.recv(36, socket.MSG_WAITALL)  # the request for TLS
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(files.cert, files.key)
+            with context.wrap_socket(link, server_side=True) as secure:
+                return secure.recv(4_096)
+        return b""
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        listener.settimeout(WAIT_S)
+        login = pool.submit(receive_login)
+        with pytest.raises(DatabaseFailure):
+            OutboxTable(f"mysql://anna:x@127.0.0.1:{listener.getsockname()[1]}/shop?{query}").create()
+        return b"anna\0" in login.result()
+
+
 @pytest.mark.parametrize(
-    ("query", "options"),
+    ("query", "trusted"),
     [
-        ("ssl_ca=ca", {}),
-        ("ssl_ca=ca&ssl_verify_cert=true", {"ssl_ca": "ca", "ssl_verify_cert": "true"}),
-        (
-            "ssl_ca=ca&ssl_verify_identity=false",
-            {"ssl_ca": "ca", "ssl_verify_cert": "true", "ssl_verify_identity": False},
-        ),
-        ("ssl_disabled=false", {"ssl_disabled": False}),
+        ("ssl_verify_identity=true", {"right"}),
+        ("ssl_check_hostname=true", {"right"}),
+        ("ssl_ca={ca}", {"right"}),
+        ("ssl_ca={ca}&ssl_verify_identity=true&ssl_verify_cert=false", {"right"}),
+        ("ssl_verify_cert=true", {"right", "other name"}),
+        ("ssl_ca={ca}&ssl_verify_identity=false", {"right", "other name"}),
+        ("ssl_verify_cert=false", {"right", "other name", "other CA"}),
+        ("ssl_disabled=false", {"right", "other name", "other CA", "no TLS"}),
     ],
 )
-def test_the_tls_options_of_a_url_reach_pymysql(query: str, options: dict[str, object]) -> None:
-    assert database._mysql_tls_options(sql.make_url(f"mysql://db/shop?{query}")) == options
+def test_mysql_gets_the_login_only_after_each_check_that_the_url_asks_for(
+    query: str, trusted: set[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours, foreign = Authority(tmp_path / "ours"), Authority(tmp_path / "foreign")
+    right = ours.issue("right", "127.0.0.1")
+    servers = {"right": right, "other name": ours.issue("other", "other.example"), "no TLS": None}
+    servers["other CA"] = foreign.issue("right", "127.0.0.1")
+    monkeypatch.setenv("SSL_CERT_FILE", str(servers["other CA"].ca if "ssl_ca" in query else right.ca))
+    assert {name for name, files in servers.items() if _logs_in(files, query.format(ca=right.ca))} == trusted
+
+
+@pytest.mark.parametrize("shop", ["postgresql"], indirect=True)
+def test_a_url_with_several_hosts_reaches_the_one_that_answers(shop: Shop) -> None:
+    url, dead = sql.make_url(shop.url), free_port(nodes=1)
+    table = OutboxTable(shop.url.replace("@", f"@127.0.0.1:{dead},"))
+    shop.order("tea")
+    assert len(table.oldest(9)) == 1
+    assert table.database.name == f"postgresql://127.0.0.1:{dead},127.0.0.1:{url.port}/{url.database}"
+    table.database.engine.dispose()
+
+
+@pytest.mark.parametrize(
+    ("hosts", "host", "port"),
+    [("a,b", "a,b", ","), ("a,b:6432", "a,b", ",6432"), ("[::1]:1,%2Ftmp:2", "::1,/tmp", "1,2")],
+)
+def test_several_hosts_are_read_as_libpq_reads_them_and_a_standby_is_skipped(hosts: str, host: str, port: str) -> None:
+    engine = OutboxTable(f"postgres://shop:a,b@{hosts}/shop?sslmode=verify-full").database.engine
+    options = engine.dialect.create_connect_args(engine.url)[1]
+    wanted = {"host": host, "port": port, "password": "a,b", "sslmode": "verify-full", "dbname": "shop"}
+    assert options.items() >= (wanted | {"target_session_attrs": "read-write"}).items()
 
 
 # ------------------------------------------------------------------------------------------------------------- failover

@@ -6,6 +6,7 @@ Each statement commits by itself. So a relay that freezes between two of them ho
 from __future__ import annotations
 
 import os
+import re
 import socket
 import sqlite3
 import threading
@@ -14,12 +15,14 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 import sqlalchemy as sql
 from sqlalchemy.exc import SQLAlchemyError
 
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.push.outbox import TABLE_NAME
+from lanyinglog.pusher.outbox.mysql_tls import MysqlTls
 
 _DRIVERS = {
     **dict.fromkeys(("postgresql", "postgres"), "postgresql+psycopg"),
@@ -37,6 +40,9 @@ SILENT_S_MAX = 60
 """After this, a statement loses its connection. psycopg has no such timeout, unlike the other drivers."""
 _READ_ONLY = {"postgresql": "SHOW transaction_read_only", "mysql": "SELECT @@global.read_only"}
 _FORM = "postgresql://USER:PASSWORD@HOST/NAME, mysql://..., mariadb://... or sqlite:///FILE"
+_HOST = re.compile(r"(?:\[([^]/?@,]+)\]|([^]/?@,:[]+))(?::([0-9]+))?")
+_SEVERAL_HOSTS = re.compile(rf"postgres[\w+]*://(?:[^@]*@)?(?P<hosts>{_HOST.pattern}(?:,{_HOST.pattern})+)(?![^/?])")
+"""The start of libpq's URL with several hosts, which SQLAlchemy can't parse."""
 
 
 class DatabaseFailure(LanyingError):
@@ -52,19 +58,19 @@ class Database:
     """
 
     def __init__(self, url: str) -> None:
-        self._url = _parse_url(url)
+        self._url, hosts = _parse_url(url)
         self.kind = self._url.get_backend_name()
-        port = f":{self._url.port}" if self._url.port else ""
         database = self._url.database or ""
         if self.kind == "sqlite":
             database = os.path.abspath(database)
-        self.name = f"{self.kind}://{self._url.host or ''}{port}/{database}"
+        self.name = f"{self.kind}://{hosts}/{database}"
         """The URL without user, password and options, and with an absolute path."""
         options: dict[str, Any] = {"prepare_threshold": None} if self.kind == "postgresql" else {}  # for PgBouncer
         if self.kind == "mysql" and self._url.password:
             options["password"] = self._url.password.encode()  # PyMySQL would encode it as Latin-1
         if self.kind == "mysql":
-            options |= _mysql_tls_options(self._url)
+            tls = MysqlTls(self._url.normalized_query)
+            self._url = self._url.difference_update_query(tls.options)
         try:
             self.engine = sql.create_engine(
                 self._url,
@@ -81,6 +87,10 @@ class Database:
         self._in_use = threading.Lock()  # a thread that waited at the pool would not notice that a failure replaces it
         self._used_since = 0.0
         self._socket: socket.socket | None = None  # a duplicate of psycopg's, which another thread may shut down
+        if self.kind == "mysql":
+            sql.event.listen(
+                self.engine, "do_connect", lambda cparams, **_: cparams.update(tls.arguments()), named=True
+            )
         sql.event.listen(self.engine, "connect", self._set_up)
         sql.event.listen(self.engine, "close", self._close_socket)
 
@@ -162,27 +172,15 @@ class Database:
         return text
 
 
-def _mysql_tls_options(url: sql.URL) -> dict[str, str | bool]:
-    """Returns the TLS options in ``url`` as arguments for PyMySQL. SQLAlchemy puts the files where PyMySQL ignores them
-    beside ``ssl_verify_...``, and leaves false as text.
-    """
-    given = {name: values[-1] for name, values in url.normalized_query.items()}
-    options: dict[str, str | bool] = {}
-    if given.keys() & {"ssl_verify_cert", "ssl_verify_identity"}:
-        options |= {name: given[name] for name in ("ssl_ca", "ssl_cert", "ssl_key") if name in given}
-        options["ssl_verify_cert"] = given.get("ssl_verify_cert", "true")
-    for name in given.keys() & {"ssl_verify_identity", "ssl_disabled"}:
-        options[name] = given[name].lower() not in ("0", "false", "no", "off")
-    return options
-
-
-def _parse_url(text: str) -> sql.URL:
-    """Parses a database's URL, and sets our driver and default options in it. Raises `ConfigError`.
+def _parse_url(text: str) -> tuple[sql.URL, str]:
+    """Returns a database's URL with our driver and default options, and its hosts with their ports. Raises
+    `ConfigError`.
 
     No error quotes ``text``. A driver in the scheme is ignored, so that an application's own URL can be used.
     """
+    several = _SEVERAL_HOSTS.match(text)
     try:
-        url = sql.make_url(text)
+        url = sql.make_url(text[: several.start("hosts")] + text[several.end() :] if several else text)
         url = url.set(drivername=_DRIVERS[url.get_backend_name()])
     except (SQLAlchemyError, ValueError, KeyError):
         raise ConfigError(f"the database's URL must be {_FORM}") from None
@@ -192,4 +190,20 @@ def _parse_url(text: str) -> sql.URL:
     if kind != "sqlite" and text.count("@") > 1:  # a part of the password would be taken for the host, and printed
         raise ConfigError("the database's URL has several @: write %40 for one in the user or password")
     encoding = {"postgresql": {"client_encoding": "utf8"}, "mysql": {"charset": "utf8mb4"}}.get(kind, {})
-    return url.set(query={**_OPTIONS[kind], **url.query, **encoding})
+    if several:
+        hosts = several["hosts"]
+        defaults = _OPTIONS[kind] | _options_for_hosts(hosts)
+    else:
+        hosts = (url.host or "") + (f":{url.port}" if url.port else "")
+        defaults = _OPTIONS[kind]
+    return url.set(query={**defaults, **url.query, **encoding}), hosts
+
+
+def _options_for_hosts(hosts: str) -> dict[str, str]:
+    """Converts ``db1:5432,db2`` to options of libpq."""
+    found = _HOST.findall(hosts)
+    return {
+        "host": ",".join(unquote(ipv6 or name) for ipv6, name, _ in found),
+        "port": ",".join(port for _, _, port in found),
+        "target_session_attrs": "read-write",  # otherwise it takes the first host that answers, even a standby
+    }

@@ -46,7 +46,7 @@ from lanyinglog.pusher.outbox.table import OutboxTable, WaitingRow
 ROWS_MAX = 500
 """Of one batch. Each may begin a run, and MariaDB turns a list of 1,000 ids into a join."""
 ROW_OVERHEAD_BYTES = 200
-"""An upper bound for a run's header, the lengths, the content type, and a notification's user."""
+"""An upper bound for a run's header, the lengths, the content type, and a notification's topic."""
 POLL_S = 0.05
 IDLE_SHARE = 0.01
 """Of its time, how much an idle relay spends on reading the table from its start."""
@@ -275,7 +275,12 @@ def _prepare(rows: Sequence[OutboxRow]) -> tuple[dict[int, PublishCall], dict[in
             reasons[row.id] = f"the message has more than {MESSAGE_BYTES_MAX} bytes, with its topic, key and headers"
             continue
         try:
+            for column in row:
+                if isinstance(column, str):
+                    column.encode()  # JSON could escape the surrogates that stand for invalid text, and so hide them
             calls[row.id] = prepare_one(_UNTRACED, *row.message())
+        except UnicodeError:
+            reasons[row.id] = "the row has text that can't be converted to UTF-8: put bytes into payload_bytes"
         except (BadRequest, TypeError) as error:
             reasons[row.id] = str(error)
     return calls, reasons

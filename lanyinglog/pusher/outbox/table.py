@@ -7,11 +7,14 @@ ids keep MySQL from locking any other row.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime
+from itertools import product
 from typing import Any, NamedTuple
 
 import sqlalchemy as sql
 from sqlalchemy.dialects import mysql
+from sqlalchemy.exc import DataError
 from sqlalchemy.schema import CreateTable
 
 from lanyinglog.format.batch import BATCH_BYTES_MAX
@@ -20,6 +23,14 @@ from lanyinglog.pusher.outbox.database import Database
 
 REASON_CHARS_MAX = 500
 PAGE_ROWS = 500
+STORED_BYTES_MAX = 4 * BATCH_BYTES_MAX
+"""A larger row fits no batch, because no encoding takes more than four times the bytes of UTF-8."""
+_UTF8_GROWTH = {
+    "postgresql": "CASE WHEN getdatabaseencoding() IN ('UTF8', 'SQL_ASCII') THEN 1 ELSE 3 END",
+    "mysql": "CASE WHEN charset(payload) = 'utf8mb4' THEN 1 ELSE 3 END",
+    "sqlite": "CASE WHEN length(CAST('a' AS BLOB)) = 1 THEN 1 ELSE 3 END",
+}
+"""At most how many bytes of UTF-8 one stored byte of text becomes."""
 _NOW = {"postgresql": "clock_timestamp()", "mysql": "(UTC_TIMESTAMP())", "sqlite": "CURRENT_TIMESTAMP"}
 _TRIGGER = (
     f"CREATE OR REPLACE FUNCTION {TABLE_NAME}_notify() RETURNS trigger LANGUAGE plpgsql\n"
@@ -39,7 +50,7 @@ _CONTENT = ("topic", "notify_user", "payload", "payload_bytes", "message_key", "
 
 
 class WaitingRow(NamedTuple):
-    """A row without its content, of which it has ``size`` bytes."""
+    """A row without its content, which has at most ``size`` bytes when it is published."""
 
     id: int
     topic: str | None
@@ -78,12 +89,15 @@ class OutboxTable:
         self._table = _define(self.database.kind)
         self._c = self._table.c
         sizes = [sql.func.coalesce(self._bytes_of(self._c[name]), 0) for name in _CONTENT]
-        self._size = sum(sizes[1:], sizes[0])
+        self._stored_size = sum(sizes[1:], sizes[0])
+        user_in_key = 4 * sql.func.coalesce(self._bytes_of(self._c.notify_user), 0)  # escaped, there and in JSON
+        growth = sql.literal_column(f"({_UTF8_GROWTH[self.database.kind]})", sql.Integer())
+        self._size = (self._stored_size + user_in_key) * growth
 
     def _bytes_of(self, column: sql.Column[Any]) -> sql.ColumnElement[Any]:
         if self.database.kind == "sqlite":
             return sql.func.length(sql.cast(column, sql.LargeBinary))
-        return sql.func.octet_length(column)
+        return sql.cast(sql.func.octet_length(column), sql.BigInteger)  # sums overflow PostgreSQL's integer
 
     def schema(self) -> list[str]:
         """The statements that create the table. It does not connect."""
@@ -107,8 +121,8 @@ class OutboxTable:
 
     def oldest(self, limit: int) -> list[WaitingRow]:
         """The oldest rows that are not set aside, marked or not, in one snapshot."""
-        columns = (self._c.id, sql.func.substr(self._c.topic, 1, 256), self._size, self._c.mark)
-        return list(map(WaitingRow._make, self._read(self._in_order(*columns, set_aside=0).limit(limit))))
+        columns = (self._c.id, _start_of(self._c.topic), self._size, self._c.mark)
+        return list(map(WaitingRow._make, self._read_rows(self._in_order(*columns, set_aside=0).limit(limit))))
 
     def has_row_after(self, id: int) -> bool:
         """Whether a row with a higher id waits. Unlike `oldest`, it does not read the deleted rows before it."""
@@ -121,19 +135,27 @@ class OutboxTable:
         return self._write(self._table.update().where(self._among(ids), *is_free).values(mark=str(mark), reason=None))
 
     def marked(self, mark: BatchMark) -> list[OutboxRow]:
-        """The rows that have ``mark``, in the order of their ids. One that is too large for a batch comes without its
-        content.
+        """The rows that have ``mark``, in the order of their ids. One that is far too large for a batch comes without
+        its content.
         """
-        fits = self._size <= BATCH_BYTES_MAX
-        content = [sql.type_coerce(sql.case((fits, self._c[name])), sql.types.NullType()) for name in _CONTENT]
+        fits = self._stored_size <= STORED_BYTES_MAX
+        content: list[sql.ColumnElement[Any]] = [sql.case((fits, self._c[name])) for name in _CONTENT]
+        at = _CONTENT.index("payload_bytes")
+        content[at] = sql.type_coerce(content[at], sql.types.NullType())  # SQLite may have text there
         is_in_range = self._c.id.between(mark.first_id, mark.last_id)
         query = sql.select(self._c.id, *content, self._c.reason).where(is_in_range, self._c.mark == str(mark))
-        return list(map(OutboxRow._make, self._read(query.order_by(self._c.id))))
+        return list(map(OutboxRow._make, self._read_rows(query.order_by(self._c.id))))
 
     def exclude(self, ids: Sequence[int], mark: BatchMark, reason: str) -> None:
         """Takes rows out of their batch for good. They keep the mark until `release`."""
         reason = reason.replace("\0", "\\0").encode(errors="backslashreplace").decode()[:REASON_CHARS_MAX]
-        self._write(self._table.update().where(self._of(ids, mark), self._c.reason.is_(None)).values(reason=reason))
+        update = self._table.update().where(self._of(ids, mark), self._c.reason.is_(None))
+        with self.database.connection() as connection:
+            try:
+                connection.execute(_by_primary_key(update.values(reason=reason)))
+            except DataError:  # the database's encoding lacks a character of the reason
+                escaped = reason.encode("ascii", errors="backslashreplace").decode()
+                connection.execute(_by_primary_key(update.values(reason=escaped)))
 
     def delete(self, ids: Sequence[int], mark: BatchMark) -> int:
         return self._write(self._table.delete().where(self._of(ids, mark)))
@@ -157,8 +179,8 @@ class OutboxTable:
 
     def set_aside(self, *, limit: int) -> list[tuple[int, datetime, str | None, str | None, str | None]]:
         """The id, time, topic, user and reason of the oldest rows that are set aside."""
-        names = [sql.func.substr(column, 1, 256) for column in (self._c.topic, self._c.notify_user)]
-        return self._read(
+        names = [_start_of(self._c.topic), _start_of(self._c.notify_user)]
+        return self._read_rows(
             self._in_order(self._c.id, self._c.created_at, *names, self._c.reason, set_aside=1).limit(limit)
         )
 
@@ -190,10 +212,53 @@ class OutboxTable:
         with self.database.connection() as connection:
             return list(connection.execute(query).all())
 
-    def _write(self, statement: sql.Update | sql.Delete) -> int:
-        # MySQL would scan a small table, and wait there for each row that is not committed yet.
-        statement = statement.with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
-        if isinstance(statement, sql.Delete):  # only ``DELETE t FROM t`` takes a hint
-            statement = statement.prefix_with(TABLE_NAME, dialect="mysql")
+    def _read_rows(self, query: sql.Select[Any]) -> list[Any]:
+        """Like `_read`, but no row's text makes it fail. If PostgreSQL can't convert a row to UTF-8, each byte of its
+        text that is not ASCII comes as a surrogate, much as from SQLite.
+        """
         with self.database.connection() as connection:
-            return connection.execute(statement).rowcount
+            try:
+                return list(connection.execute(query).all())
+            except DataError:
+                # The ids are of one snapshot. A row may change after it, as it may after any read.
+                ids = connection.scalars(query.with_only_columns(self._c.id)).all()
+                return self._read_by_halves(connection, query, ids)
+
+    def _read_by_halves(self, connection: sql.Connection, query: sql.Select[Any], ids: Sequence[int]) -> list[Any]:
+        """Reads the rows ``ids`` of ``query``, and bisects to find those that can't be converted."""
+        part = query.where(self._among(ids))
+        with suppress(DataError):
+            return list(connection.execute(part).all())
+        if len(ids) <= 1:
+            return _read_unconverted(connection, part)
+        half = len(ids) // 2
+        return self._read_by_halves(connection, query, ids[:half]) + self._read_by_halves(connection, query, ids[half:])
+
+    def _write(self, statement: sql.Update | sql.Delete) -> int:
+        with self.database.connection() as connection:
+            return connection.execute(_by_primary_key(statement)).rowcount
+
+
+def _by_primary_key(statement: sql.Update | sql.Delete) -> sql.Update | sql.Delete:
+    """Adds a hint for MySQL, which would scan a small table, and wait there for each row that is not committed yet."""
+    statement = statement.with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
+    if isinstance(statement, sql.Delete):  # only ``DELETE t FROM t`` takes a hint
+        statement = statement.prefix_with(TABLE_NAME, dialect="mysql")
+    return statement
+
+
+def _start_of(column: sql.Column[Any]) -> sql.ColumnElement[str]:
+    return sql.func.substr(column, 1, 256, type_=sql.Text)
+
+
+def _read_unconverted(connection: sql.Connection, query: sql.Select[Any]) -> list[Any]:
+    """Reads the text of ``query`` as the bytes that PostgreSQL has stored, and decodes them as `_read_rows` says."""
+    columns: list[Any] = list(query.selected_columns)
+    texts = [at for at, column in enumerate(columns) if isinstance(column.type, sql.String)]
+    for at in texts:
+        columns[at] = sql.func.convert_to(columns[at], sql.func.getdatabaseencoding())
+    rows = [list(row) for row in connection.execute(query.with_only_columns(*columns))]
+    for row, at in product(rows, texts):
+        if row[at] is not None:
+            row[at] = row[at].decode("ascii", errors="surrogateescape")
+    return rows
