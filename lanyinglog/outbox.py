@@ -39,6 +39,7 @@ def insert(
     ``Session``. The other arguments, and the errors for an invalid message, are those of `lanyinglog.Client.publish`.
     A key must be UTF-8. A ``Session`` is flushed first.
     """
+    _flush(connection)
     call = prepare_one(_TRACED, check_outbox_topic(topic), payload, key, headers)
     encoded = call.payloads[0]
     row: dict[str, object] = {"topic": topic}
@@ -57,6 +58,7 @@ def notify(connection: Any, /, user: str, title: str = "", **options: Any) -> No
     """Inserts a notification, which is sent if the transaction commits. ``connection`` is as for `insert`, and the
     other arguments are those of `lanyinglog.notification`.
     """
+    _flush(connection)
     fields = json.loads(notification(user, title, **options)[1])
     _insert_row(connection, {"notify_user": fields.pop("user"), "payload": encode_payload(fields, None)[0].decode()})
 
@@ -68,12 +70,14 @@ def _key_as_text(key: MessageKey) -> str:
     return text
 
 
+def _packages_of(connection: Any) -> list[str]:
+    return [base.__module__.partition(".")[0] for base in type(connection).__mro__]
+
+
 def _insert_row(connection: Any, row: Mapping[str, object]) -> None:
-    packages = [base.__module__.partition(".")[0] for base in type(connection).__mro__]
+    packages = _packages_of(connection)
     insert_into = f"INSERT INTO {TABLE_NAME} ({', '.join(row)}) VALUES"
     if "sqlalchemy" in packages and hasattr(connection, "execute"):
-        if hasattr(connection, "flush"):
-            _flush(connection)
         statement = sys.modules["sqlalchemy"].text(f"{insert_into} ({', '.join(f':{name}' for name in row)})")
         _refuse_awaitable(connection.execute(statement, row))
         return
@@ -91,14 +95,17 @@ def _insert_row(connection: Any, row: Mapping[str, object]) -> None:
         raise TypeError(f"the outbox needs the connection of your transaction, not a {type(connection).__name__}")
 
 
-def _flush(session: Any) -> None:
-    """Flushes the SQLAlchemy ``session``, unless it is flushing already.
+def _flush(connection: Any) -> None:
+    """Flushes ``connection`` if it is a SQLAlchemy session that is not flushing already.
 
     A session holds its changes back. They must take their locks before the message takes its id, or the messages of
-    two transactions that change one row can be in the other order than their commits.
+    two transactions that change one row can be in the other order than their commits. And a new row that
+    is the payload gets its id only by the flush.
     """
+    if "sqlalchemy" not in _packages_of(connection) or not hasattr(connection, "flush"):
+        return
     try:
-        _refuse_awaitable(session.flush())
+        _refuse_awaitable(connection.flush())
     except sys.modules["sqlalchemy"].exc.InvalidRequestError as error:
         if "already flushing" not in str(error):  # the caller is a listener, such as one of ``after_flush``
             raise

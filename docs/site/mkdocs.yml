@@ -132,7 +132,6 @@ nav:
           - docs/reference/chat.md
           - docs/reference/react.md
           - docs/reference/clients.md
-          - docs/reference/payload-types.md
           - docs/reference/tokens.md
           - docs/reference/mqtt.md
           - docs/reference/testing.md

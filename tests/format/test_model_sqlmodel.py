@@ -1,24 +1,25 @@
-"""SQLModel's table classes, whose constructor validates nothing."""
+"""SQLModel's table classes, whose constructor validates nothing, and whose values a commit expires."""
 
+import json
 from datetime import UTC, datetime
 from decimal import Decimal
-from enum import Enum
-from pathlib import Path
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import UUID4, BaseModel, HttpUrl, NaiveDatetime, PositiveInt, model_validator
-from sqlmodel import JSON, AutoString, Field, Relationship, Session, SQLModel, create_engine
+from pydantic import BaseModel, field_serializer, field_validator
+from sqlalchemy import text
+from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
+from lanyinglog import outbox
 from lanyinglog.format.content import as_json, encode_payload
 
 
 class Order(SQLModel, table=True):
-    id: int = Field(default=None, primary_key=True)
+    id: int | None = Field(default=None, primary_key=True)
     customer: UUID
     paid_at: datetime
-    price: Decimal
-    items: list["Item"] = Relationship()
+    price: Decimal = Field(ge=0)
+    items: list["Item"] = Relationship()  # the name of a method of dict
 
 
 class Item(SQLModel, table=True):
@@ -26,59 +27,37 @@ class Item(SQLModel, table=True):
     order_id: int = Field(foreign_key="order.id")
 
 
-class Account(SQLModel, table=True):
+class Payment(SQLModel, table=True):
+    model_config = {"validate_assignment": True}
     id: int = Field(primary_key=True)
-    password: str = Field(exclude=True)
-    name: str = Field(max_length=3)
-    status: str = "new"
-    balance: Decimal = Field(default=Decimal(0), decimal_places=2, alias="balanceEur")
+    price: Decimal
 
-    @model_validator(mode="after")
-    def strip_name(self):
-        self.name = self.name.strip()
-        return self
+    @field_serializer("price")
+    def to_cents(self, price):
+        return int(price * 100)
 
-
-class Carrier(Enum):
-    POST = "post"
+    @field_validator("price", mode="before")
+    @classmethod
+    def from_cents(cls, price):
+        return Decimal(price) / 100 if isinstance(price, int) else price
 
 
-class Shipment(SQLModel, table=True):
-    id: UUID4 | None = Field(default=None, primary_key=True)
-    carrier: Carrier
-    sent_at: NaiveDatetime | None
-    boxes: PositiveInt | None
+class Placed(BaseModel):
+    orders: list[Order]
 
 
-class Address(BaseModel):
-    city: str
-
-
-class Customer(SQLModel, table=True):
-    id: int = Field(primary_key=True)
-    address: Address = Field(sa_type=JSON)
-    devices: list[UUID] = Field(sa_type=JSON)
-    tags: set[str] = Field(sa_type=JSON)
-    website: HttpUrl = Field(sa_type=AutoString)
-    photo: Path
+@pytest.fixture
+def session():
+    engine = create_engine("sqlite://")
+    SQLModel.metadata.create_all(engine)
+    with Session(engine) as session:
+        yield session
+    engine.dispose()
 
 
 def read_back(value, kind):
     payload, _ = encode_payload(value, None)
     return as_json(payload, 1, kind)
-
-
-def stored(row):
-    """The values of ``row`` after a database has stored it."""
-    engine = create_engine("sqlite://")
-    SQLModel.metadata.create_all(engine)
-    try:
-        with Session(engine) as session:
-            session.add(row)
-            session.commit()
-            return {name: getattr(row, name) for name in type(row).model_fields}
-    finally:
-        engine.dispose()
 
 
 def new_order(price, **more):
@@ -96,45 +75,37 @@ def test_the_amounts_of_a_list_of_rows_add_up():
     assert first.price + second.price == Decimal("6.10")
 
 
-@pytest.mark.parametrize("payload", [{"price": "much"}, [1]])
+def test_a_validator_undoes_its_serializer():
+    assert read_back(Payment(id=1, price=Decimal("4.10")), Payment).price == Decimal("4.10")
+
+
+@pytest.mark.parametrize("payload", [{}, [1], new_order("-1")], ids=["empty", "no object", "beyond a limit"])
 def test_a_payload_that_is_no_such_row_is_invalid(payload):
     with pytest.raises(ValueError, match="not a valid Order"):
         read_back(payload, Order)
 
 
-def test_a_row_is_read_although_it_lacks_fields_or_exceeds_their_limits():
-    account = read_back(Account(password="secret", name=" Anna", status=None, balanceEur=Decimal("4.879")), Account)
-    assert (account.id, account.password, account.name, account.status) == (None, None, "Anna", None)
-    assert account.balance == Decimal("4.879")
+def test_a_row_that_was_read_can_be_stored(session):
+    order = new_order("4.10", id=7)
+    session.add(read_back(order, Order))
+    session.commit()
+    assert session.get(Order, 7).customer == order.customer
 
 
-def test_an_optional_field_is_converted_without_its_limits():
-    id = uuid4()
-    shipment = read_back({"id": str(id), "carrier": "post", "sent_at": "2026-05-01T08:00", "boxes": "0"}, Shipment)
-    assert (shipment.id, shipment.carrier, shipment.boxes) == (id, Carrier.POST, 0)
-    assert shipment.sent_at == datetime.fromisoformat("2026-05-01T08:00")
+@pytest.mark.parametrize("around", [lambda row: row, lambda row: {"order": row}, lambda row: Placed(orders=[row])])
+def test_a_committed_row_is_refused_until_it_is_refreshed(session, around):
+    session.add(order := new_order("4.10"))
+    payload = around(order)
+    session.commit()
+    with pytest.raises(TypeError, match=r"Order lacks id, .*session\.refresh"):
+        encode_payload(payload, None)
+    session.refresh(order)
+    assert str(order.customer).encode() in encode_payload(payload, None)[0]
 
 
-def test_a_number_in_a_text_field_is_left_to_the_database():
-    assert read_back({"id": 1, "name": "Li", "status": 12345}, Account).status == 12345
-
-
-def test_a_partial_update_sets_only_the_fields_of_its_payload():
-    assert read_back({"id": 1, "name": "Li"}, Account).model_dump(exclude_unset=True) == {"id": 1, "name": "Li"}
-
-
-def test_a_row_that_was_read_can_be_stored():
-    order = new_order("4.10")
-    assert stored(read_back(order, Order))["customer"] == order.customer
-
-
-def test_the_values_of_json_and_text_columns_stay_as_the_database_takes_them():
-    customer = {
-        "id": 1,
-        "address": {"city": "Bonn"},
-        "devices": [str(uuid4())],
-        "tags": ["new"],
-        "website": "https://shop.example",
-        "photo": "photos/1.png",
-    }
-    assert stored(read_back(customer, Customer)) == customer
+def test_the_outbox_stores_a_new_row_with_its_id(session):
+    session.execute(text("CREATE TABLE lanyinglog_outbox (topic, payload, payload_bytes, headers)"))
+    session.add(order := new_order("4.10"))
+    outbox.insert(session, "orders", order)
+    stored = session.execute(text("SELECT payload_bytes FROM lanyinglog_outbox")).scalar_one()
+    assert json.loads(stored)["id"] == 1
