@@ -7,8 +7,10 @@ and commits a count together with its send job. So caps are exact, whatever cras
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, replace
+from dataclasses import replace
 from typing import NamedTuple
+
+from msgspec.structs import asdict
 
 from lanyinglog.push import names
 from lanyinglog.push.broadcasts.broadcast import broadcaster_message
@@ -151,7 +153,7 @@ class _Limiter:
             self._changes.counts[None, str(objection.status)] += 1
             if profile.devices:  # a user who has been forgotten must not get a row again
                 step = Step(self._now, objection.status, objection.reason, variant=wake.variant)
-                self._counts_of(user).decisions.add(wake.id, step)
+                self._counts_of(user).add(wake.id, step)
             if objection.status == rules.HELD:
                 if objection.until not in held:
                     self._unwritten_bytes += 2 * wake.notification.size + _GROWTH_BYTES
@@ -197,7 +199,7 @@ class _Limiter:
         self._changes.counts[None, "queued"] += 1
         if wake.broadcast:
             self._queued.setdefault(wake.id, QueuedCounts()).add(QueuedCounts(1, len(devices), self._now))
-        self._counts_of(user).decisions.add(wake.id, queued_step(self._now, len(devices), wake.note, wake.variant))
+        self._counts_of(user).add(wake.id, queued_step(self._now, len(devices), wake.note, wake.variant))
 
     def _counts_of(self, user: str) -> CapCounts:
         self._unwritten_bytes += _GROWTH_BYTES // 2
@@ -209,7 +211,7 @@ class _Limiter:
 
     def finish(self) -> None:
         for user, counts in self._counts.items():
-            if counts.woken or counts.decisions.by_id:
+            if counts.woken or counts.by_id:
                 put_steps(self._changes, names.counts_key(user), counts)
             else:
                 self._changes.delete(names.USERS_TABLE, names.counts_key(user))

@@ -7,16 +7,16 @@ put it, in the transaction that turns a refused job into a timer. Every sender o
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
-from typing import Any, NamedTuple, Self
+from dataclasses import dataclass
 
-from lanyinglog.format.notifications import check_id
+from msgspec import Struct
+
 from lanyinglog.format.tables import Row
 from lanyinglog.format.topics import topic_token
 from lanyinglog.push.notifications.history import Step
 from lanyinglog.push.notifications.quiet_hours import local_time
 from lanyinglog.push.notifications.rules import HELD
-from lanyinglog.push.rows import optional_text, parse_row, seconds, text
+from lanyinglog.push.rows import NotificationId, Seconds, decode_row
 
 _KEY_PART = ".quota."
 
@@ -33,24 +33,18 @@ def _until(at: float, zone: str | None) -> str:
     return f"until {local_time(at, zone or 'UTC'):%H:%M} {zone or 'UTC'}"
 
 
-class QuotaWait(NamedTuple):
+class QuotaWait(Struct, frozen=True):
     """A record that the notification ``id`` waits for a quota before it goes to one device. Senders tell the planner,
     for `why`.
     """
 
-    id: str
+    id: NotificationId
     broadcast: bool
-    at: float
-    until: float
+    at: Seconds
+    until: Seconds
     reason: str
     provider: str
     device: str
-
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        times = seconds(value["at"]), seconds(value["until"])
-        texts = text(value["reason"]), text(value["provider"]), text(value["device"])
-        return cls(check_id(value["id"]), bool(value["broadcast"]), *times, *texts)
 
     def step(self, zone: str | None) -> Step:
         reason = f"for {self.provider} {_until(self.until, zone)}: {self.reason}"
@@ -68,7 +62,7 @@ class SpentQuota:
     scope: str
     category: str | None
     vendor: Mapping[str, str]
-    until: float
+    until: Seconds
     reason: str
 
     @property
@@ -86,15 +80,6 @@ class SpentQuota:
         reason = f"for {self.provider} {_until(self.until, zone)}, unless it was sent before: {self.reason}"
         return Step(now, HELD, reason, self.provider)
 
-    def to_json(self) -> dict[str, Any]:
-        return asdict(self)
-
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        vendor = {text(name): text(setting) for name, setting in value["vendor"].items()}
-        names = text(value["provider"]), text(value["scope"]), optional_text(value["category"])
-        return cls(*names, vendor, seconds(value["until"]), text(value["reason"]))
-
 
 def quota_prefix(provider: str) -> str:
     return f"provider.{topic_token(provider)}{_KEY_PART}"
@@ -102,5 +87,5 @@ def quota_prefix(provider: str) -> str:
 
 def spent_quotas(rows: Iterable[Row], now: float) -> list[SpentQuota]:
     """The spent quotas among ``rows`` of ``push.status`` that have not been renewed yet."""
-    found = (parse_row(row, SpentQuota.from_json) for row in rows if _KEY_PART in row.key)
+    found = (decode_row(row, SpentQuota) for row in rows if _KEY_PART in row.key)
     return [quota for quota in found if quota is not None and quota.until > now]

@@ -1,11 +1,14 @@
-"""Writes and reads the JSON of messages and rows, which anybody with the right may have written wrongly."""
+"""Writes and reads the JSON of messages and rows, which anybody with the right may have written wrongly.
+
+A row's shape is a type that msgspec checks. It takes a number that is written as text, and ignores unknown keys, which
+a later release may have added.
+"""
 
 from __future__ import annotations
 
 import json
-import math
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 
@@ -15,12 +18,33 @@ from lanyinglog.format.tables import Row
 T = TypeVar("T")
 
 MALFORMED = (BadRequest, ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError)
-"""What a ``from_json`` raises for a value of the wrong shape."""
+"""What reading a value of the wrong shape raises."""
 
+Seconds = Annotated[float, msgspec.Meta(ge=0, lt=1e11)]
+"""A time since the epoch that a date can show."""
+NotificationId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
 
 encode_json: Callable[[object], bytes] = msgspec.json.Encoder().encode
 """`compact_json` in a tenth of the time, for values that have been checked: it would also take bytes, sets and NaN."""
 _decode_json = msgspec.json.Decoder().decode
+
+
+def decode(encoded: bytes, kind: type[T]) -> T:
+    """Reads the JSON ``encoded`` as a ``kind``. Raises one of `MALFORMED`."""
+    return msgspec.json.decode(encoded, type=kind, strict=False)
+
+
+def decode_row(row: Row | None, kind: type[T]) -> T | None:
+    """The value of ``row``, or None if it is absent or malformed. Its writer then starts it afresh."""
+    try:
+        return None if row is None else decode(row.value, kind)
+    except MALFORMED:
+        return None
+
+
+def convert(value: object, kind: type[T]) -> T:
+    """Reads a part of what `parse_object` has returned as a ``kind``. Raises one of `MALFORMED`."""
+    return decode(encode_json(value), kind)  # unlike `msgspec.convert`, this refuses lone surrogates
 
 
 def parse_object(encoded: bytes) -> dict[str, Any]:
@@ -35,7 +59,7 @@ def parse_object(encoded: bytes) -> dict[str, Any]:
 
 
 def parse_row(row: Row | None, from_json: Callable[[dict[str, Any]], T]) -> T | None:
-    """The value of ``row``, or None if it is absent or malformed. Its writer then starts it afresh."""
+    """Reads ``row`` as `decode_row` does, for a value that ``from_json`` builds of the parsed object."""
     try:
         return None if row is None else from_json(parse_object(row.value))
     except MALFORMED:
@@ -57,13 +81,6 @@ def text(value: object) -> str:
 
 def optional_text(value: object) -> str | None:
     return None if value is None else text(value)
-
-
-def seconds(value: Any) -> float:
-    """Returns ``value`` if it is a time, in seconds since the epoch, that a date can show."""
-    if not (math.isfinite(value) and 0 <= value < 1e11):
-        raise ValueError(f"{value!r:.99} is not a time")
-    return float(value)
 
 
 def clip(reason: str) -> str:

@@ -9,13 +9,23 @@ from __future__ import annotations
 import math
 from hashlib import sha256
 
+from msgspec import Struct
+
 from lanyinglog.format.tables import Row, check_table, encode_key, table_of
 from lanyinglog.format.topics import check_topic
 from lanyinglog.push.names import TIMERS_TABLE
-from lanyinglog.push.rows import MALFORMED, flaw_of, optional_text, parse_object, text
+from lanyinglog.push.rows import MALFORMED, decode, flaw_of
 from lanyinglog.push.transaction import Changes, PushMessage
 
 _DUE_DIGITS = 14
+
+
+class Timer(Struct, kw_only=True):
+    """The row of a timer: the message to publish, as text."""
+
+    topic: str
+    key: str | None = None
+    payload: str
 
 
 def timer_key(at: float, message: PushMessage) -> str:
@@ -33,8 +43,7 @@ def set_timer(changes: Changes, at: float, message: PushMessage, table: str = TI
     topic or table of push.
     """
     key = None if message.key is None else message.key.decode()
-    value = {"topic": message.topic, "key": key, "payload": message.payload.decode()}
-    changes.put(table, timer_key(at, message), value)
+    changes.put(table, timer_key(at, message), Timer(topic=message.topic, key=key, payload=message.payload.decode()))
 
 
 def cancel_timer(changes: Changes, at: float, message: PushMessage) -> None:
@@ -58,12 +67,12 @@ def fire_timer(changes: Changes, row: Row, table: str = TIMERS_TABLE) -> None:
 
 
 def _message_of(row: Row) -> PushMessage:
-    value = parse_object(row.value)
-    topic, key = check_topic(value["topic"]), optional_text(value.get("key"))
+    timer = decode(row.value, Timer)
+    topic, key = check_topic(timer.topic), timer.key
     # The right to write timers must not give the pusher's rights to other topics.
     if not topic.startswith(("$push.", "$table.push.")):
         raise ValueError(f"a timer can't publish to {topic}")
     if (table := table_of(topic)) is not None:
         check_table(table)
         encode_key(key or "")
-    return PushMessage(topic, text(value["payload"]).encode(), None if key is None else key.encode())
+    return PushMessage(topic, timer.payload.encode(), None if key is None else key.encode())

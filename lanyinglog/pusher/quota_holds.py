@@ -53,7 +53,7 @@ class QuotaHolds:
                 self._provider, scope, content.category, content.vendor, result.renews_at, clip(result.reason)
             )
             self._spent[scope] = quota
-            changes.put(STATUS_TABLE, quota.key, quota.to_json())
+            changes.put(STATUS_TABLE, quota.key, quota)
 
     async def refresh(self, kind: str, *, has_new_settings: bool = False) -> None:
         """Reads the provider's spent quotas from the log again. It ends the holds whose category or provider has other

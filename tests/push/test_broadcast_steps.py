@@ -1,6 +1,5 @@
 """Who gets a broadcast, when, and with which variant. No I/O, and fixed times."""
 
-import json
 from datetime import UTC, datetime
 
 import pytest
@@ -24,6 +23,7 @@ from lanyinglog.push.broadcasts.waves import Wave
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.profiles import Preferences
 from lanyinglog.push.notifications.quiet_hours import local_time
+from lanyinglog.push.rows import decode_row
 from lanyinglog.push.transaction import Changes
 
 NOW = datetime(2026, 3, 28, 12, 20, tzinfo=UTC).timestamp()  # Europe's clocks go forward in the next night
@@ -110,10 +110,8 @@ def test_the_overall_sums_are_those_of_each_users_counts():
         run = BroadcastRun.new(notification_id(number), Broadcast.of("all", ["A", "B"]))
         commit(run.release, [Wave("wave", Slot(), [LEARNER, HELD_OUT])])
         commit(run.count, {"opened": 1}, [LEARNER, LEARNER, "stranger"] if number else [])
-    assert Comparison.from_json(json.loads(rows["lift"].value)) == Comparison(
-        GroupSums.of_user(3, 2), GroupSums.of_user(3, 0)
-    )
-    assert BroadcastProgress.from_json(json.loads(rows[f"progress.{run.id}"].value)) == run.progress
+    assert decode_row(rows["lift"], Comparison) == Comparison(GroupSums.of_user(3, 2), GroupSums.of_user(3, 0))
+    assert decode_row(rows[f"progress.{run.id}"], BroadcastProgress) == run.progress
 
 
 @pytest.mark.parametrize(

@@ -35,6 +35,7 @@ import lanyinglog.sync
 from lanyinglog.push.providers.tokens import to_base64
 from lanyinglog.push.providers.webpush_encryption import public_bytes
 from lanyinglog.push.quotas import SpentQuota
+from lanyinglog.push.rows import encode_json
 from lanyinglog.push.status import STATUS_TABLE, PusherReport
 
 NO_OUTSIDE = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
@@ -496,7 +497,7 @@ def test_the_dashboard_shows_a_spent_quota_and_javascript_sets_vendor_categories
 ) -> None:
     quota = SpentQuota("vivo", "促销", "促销", {}, time.time() + 3_600, MARKUP)
     rows = {
-        quota.key: json.dumps(quota.to_json()).encode(),
+        quota.key: encode_json(quota),
         "provider.vivo.1": PusherReport("provider", "vivo", "a").encode(),
     }
     with (

@@ -12,7 +12,7 @@ import os
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from functools import wraps
 from pathlib import Path
 from typing import Any
@@ -502,7 +502,7 @@ def _row(name: str, facts: Mapping[str, Any], statuses: Mapping[str, DeliverySta
         "detail": facts.get("error") or status.detail or "; ".join(map(str, status.quotas)) or last_answer,
         **{word: status.counts.get(word, 0) for word in ("sent", "retried", "failed", "gone", "expired", "held")},
         **{key: getattr(status, key) for key in ("success_rate", "delay_p50_s", "delay_p99_s", "answers")},
-        "quotas": [quota.to_json() for quota in status.quotas],
+        "quotas": [asdict(quota) for quota in status.quotas],
         "settings": {key: value for key, value in facts.items() if key not in ("source", "error", FINGERPRINT)},
     }
 

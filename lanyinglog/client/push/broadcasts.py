@@ -51,7 +51,7 @@ from lanyinglog.push.notifications.history import Step
 from lanyinglog.push.notifications.inbox import audience_inbox_key
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.rules import lacks_devices
-from lanyinglog.push.rows import parse_row
+from lanyinglog.push.rows import decode_row
 from lanyinglog.text.values import Duration, as_datetime, seconds
 
 LISTED_MAX = 1_000
@@ -163,7 +163,7 @@ class Broadcasts:
     async def lift(self) -> LiftReport:
         """The lift over all broadcasts so far that had variants or ``best_time``, summed by user."""
         row = await self._client.table(SETUP_TABLE).get(LIFT_KEY, linearizable=True)
-        return LiftReport.of(parse_row(row, Comparison.from_json) or Comparison())
+        return LiftReport.of(decode_row(row, Comparison) or Comparison())
 
     async def pause(self, id: str) -> BroadcastInfo:
         """Releases no more users until `resume`. Those who are already with the senders still get it."""

@@ -14,7 +14,7 @@ async def read_steps(client: LogAccess, user: str, ids: Collection[str] | None =
     """The planner's steps and then the limiter's, by id. Without ``ids``, it covers at least those in no inbox."""
     keys = history, counts = names.history_key(user), names.counts_key(user)
     rows = await client.table(names.USERS_TABLE).get_many(keys, linearizable=False)
-    planned, limited = decisions_of(rows.get(history)), counts_of(rows.get(counts)).decisions
+    planned, limited = decisions_of(rows.get(history)), counts_of(rows.get(counts))
     own_keys = {id: names.steps_key(user, id) for id in sorted(ids or {*planned.by_id, *limited.by_id})}
     seq = rows[history].seq if history in rows else 0
     own = await client.table(names.STEPS_TABLE).get_many(own_keys.values(), linearizable=False, min_seq=seq)

@@ -14,7 +14,7 @@ from lanyinglog.push.broadcasts.broadcast import Broadcast
 from lanyinglog.push.broadcasts.learning import experiment, top_share
 from lanyinglog.push.broadcasts.learning.hours import HOURS, HourModel, Visits, summed
 from lanyinglog.push.broadcasts.progress import Survey
-from lanyinglog.push.broadcasts.visits import in_zone
+from lanyinglog.push.broadcasts.visits import VisitsRow, in_zone
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.profiles import Preferences
 from lanyinglog.push.notifications.quiet_hours import QuietHours, local_time, quiet_until
@@ -53,9 +53,9 @@ def survey(id: str, broadcast: Broadcast, sample: Sequence[AudienceMember], cate
         filter(None, (member.local_visits(category) for member in sample if member.preferences.personalise)), now
     )
     if broadcast.top is None:
-        return Survey(everybody)
+        return Survey(VisitsRow.of(everybody))
     ranks = (_rank(id, member, by_scores) for member in sample if by_scores or member.preferences.personalise)
-    return Survey(everybody, top_share.cutoff(ranks, broadcast.top), by_scores)
+    return Survey(VisitsRow.of(everybody), top_share.cutoff(ranks, broadcast.top), by_scores)
 
 
 def _rank(id: str, member: AudienceMember, by_scores: bool) -> top_share.Rank:
@@ -69,7 +69,7 @@ class Assigner:
 
     def __init__(self, id: str, broadcast: Broadcast, survey: Survey, category: Category | None, now: float) -> None:
         self._id, self._broadcast, self._survey, self._category, self._now = id, broadcast, survey, category, now
-        self._model = HourModel(survey.everybody)
+        self._model = HourModel(survey.everybody.visits())
         self._starts: dict[tuple[str, QuietHours | None], dict[int, int]] = {}
 
     def slot_of(self, member: AudienceMember) -> Slot | None:

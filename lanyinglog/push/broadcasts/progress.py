@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, field
-from typing import Any, Self, TypeVar
+from msgspec import Struct, field
 
-from lanyinglog.format.notifications import check_id
 from lanyinglog.push.broadcasts.learning.hours import Visits
 from lanyinglog.push.broadcasts.learning.lift import GroupSums, Lift, lift
 from lanyinglog.push.broadcasts.learning.top_share import Rank
-from lanyinglog.push.broadcasts.visits import visits_from_row, visits_row
-from lanyinglog.push.rows import seconds, text
-
-T = TypeVar("T")
+from lanyinglog.push.broadcasts.visits import VisitsRow
+from lanyinglog.push.rows import NotificationId, Seconds
 
 AWAITED_MAX = 8
 """An open counts for the lift if it is of one of the user's last 8 experiments."""
 
 
-@dataclass(slots=True)
-class VariantCounts:
+class VariantCounts(Struct):
     """The users who were assigned one variant and those who opened it: in all, and in the trial alone."""
 
     users: int = 0
@@ -28,31 +22,21 @@ class VariantCounts:
     trial_users: int = 0
     trial_opened: int = 0
 
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        return cls(*(int(value[name]) for name in ("users", "opened", "trial_users", "trial_opened")))
 
-
-@dataclass(slots=True)
-class QueuedCounts:
+class QueuedCounts(Struct):
     """The users and devices that the limiter has passed to the senders, up to the time ``at``."""
 
     users: int = 0
     devices: int = 0
-    at: float = 0.0
+    at: Seconds = 0.0
 
     def add(self, other: QueuedCounts) -> None:
         self.users += other.users
         self.devices += other.devices
         self.at = max(self.at, other.at)
 
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any] | None) -> Self:
-        return cls(int(value["users"]), int(value["devices"]), seconds(value["at"])) if value else cls()
 
-
-@dataclass(slots=True)
-class Comparison:
+class Comparison(Struct):
     """The sums of the two groups that a lift compares."""
 
     learned: GroupSums = field(default_factory=GroupSums)
@@ -67,36 +51,19 @@ class Comparison:
     def lift(self) -> Lift:
         return lift(learned=self.learned, held_out=self.held_out)
 
-    def to_json(self) -> dict[str, Any]:
-        return {"learned": self.learned.as_list(), "held_out": self.held_out.as_list()}
 
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        return cls(GroupSums(*map(int, value["learned"])), GroupSums(*map(int, value["held_out"])))
-
-
-@dataclass(slots=True)
-class Survey:
+class Survey(Struct):
     """What a sample of the audience has shown: all its visits, and the lowest rank of the top share.
 
     ``by_scores`` says that members have scores. Without any, recent visits take their place.
     """
 
-    everybody: Visits = field(default_factory=Visits)
+    everybody: VisitsRow = VisitsRow.of(Visits())
     cutoff: Rank | None = None
     by_scores: bool = False
 
-    def to_json(self) -> dict[str, Any]:
-        return {"everybody": visits_row(self.everybody), "cutoff": self.cutoff, "by_scores": self.by_scores}
 
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        cutoff = _optional(value["cutoff"], lambda rank: (float(rank[0]), float(rank[1])))
-        return cls(visits_from_row(value["everybody"]), cutoff, bool(value["by_scores"]))
-
-
-@dataclass(slots=True)
-class BroadcastProgress:
+class BroadcastProgress(Struct):
     """How far a broadcast is. It is written in the transaction of each step, so no user is assigned or released twice.
 
     - ``step``: the number in the message that continues it; a message with another number is stale
@@ -120,62 +87,30 @@ class BroadcastProgress:
     members: int = 0
     selected: int = 0
     released: int = 0
-    trial_ends: float | None = None
+    trial_ends: Seconds | None = None
     best: int | None = None
-    waits_until: float | None = None
-    moved: float = 0.0
+    waits_until: Seconds | None = None
+    moved: Seconds = 0.0
     is_scheduled: bool = False
     was_paused: bool = False
     is_drained: bool = False
-    finished: float | None = None
+    finished: Seconds | None = None
     receipts: dict[str, int] = field(default_factory=dict)
     comparison: Comparison = field(default_factory=Comparison)
     skipped_by: dict[str, int] = field(default_factory=dict)
     queued: QueuedCounts = field(default_factory=QueuedCounts)
 
-    def to_json(self) -> dict[str, Any]:
-        return asdict(self) | {"survey": self.survey and self.survey.to_json(), "comparison": self.comparison.to_json()}
-
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        return cls(
-            variants=list(map(VariantCounts.from_json, value["variants"])),
-            step=int(value["step"]),
-            survey=_optional(value["survey"], Survey.from_json),
-            after=_optional(value["after"], text),
-            members=int(value["members"]),
-            selected=int(value["selected"]),
-            released=int(value["released"]),
-            trial_ends=_optional(value["trial_ends"], seconds),
-            best=_optional(value["best"], range(len(value["variants"])).index),
-            waits_until=_optional(value["waits_until"], seconds),
-            moved=seconds(value["moved"]),
-            is_scheduled=bool(value.get("is_scheduled")),
-            was_paused=bool(value.get("was_paused")),
-            is_drained=bool(value["is_drained"]),
-            finished=_optional(value["finished"], seconds),
-            receipts=counts_in(value["receipts"]),
-            comparison=Comparison.from_json(value["comparison"]),
-            skipped_by=counts_in(value.get("skipped_by", {})),
-            queued=QueuedCounts.from_json(value.get("queued")),
-        )
+    def __post_init__(self) -> None:
+        if self.best is not None and not 0 <= self.best < len(self.variants):
+            raise ValueError(f"there is no variant {self.best}")
 
 
-def counts_in(value: Mapping[str, Any]) -> dict[str, int]:
-    return {text(name): int(count) for name, count in value.items()}
-
-
-def _optional(value: Any, read: Callable[[Any], T]) -> T | None:
-    return None if value is None else read(value)
-
-
-@dataclass(slots=True)
-class UserOutcomes:
+class UserOutcomes(Struct):
     """How many experiments a user was assigned and has opened. ``awaited`` has the variant of those not opened yet."""
 
     assigned: int = 0
     opened: int = 0
-    awaited: dict[str, int] = field(default_factory=dict)
+    awaited: dict[NotificationId, int] = field(default_factory=dict)
 
     def assign(self, id: str, variant: int) -> None:
         self.assigned += 1
@@ -189,11 +124,3 @@ class UserOutcomes:
         if variant is not None:
             self.opened += 1
         return variant
-
-    def to_json(self) -> dict[str, Any]:
-        return {"assigned": self.assigned, "opened": self.opened, "awaited": self.awaited}
-
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        awaited = {check_id(id): int(variant) for id, variant in value["awaited"].items()}
-        return cls(int(value["assigned"]), int(value["opened"]), awaited)

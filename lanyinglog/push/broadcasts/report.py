@@ -8,6 +8,8 @@ from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
+from msgspec import structs
+
 from lanyinglog.format.notifications import Notification, created_at
 from lanyinglog.push.broadcasts.assignment import AudienceMember
 from lanyinglog.push.broadcasts.learning.experiment import is_held_out
@@ -161,7 +163,7 @@ class BroadcastInfo:
             released=progress.released,
             **receipts,
             variants=tuple(
-                VariantReport(_title_of(variant), **asdict(its_counts))
+                VariantReport(_title_of(variant), **structs.asdict(its_counts))
                 for variant, its_counts in zip(broadcast.variants, counts, strict=True)
             ),
             best=progress.best,

@@ -31,7 +31,7 @@ from lanyinglog.push.notifications.inbox import InboxEntry, put_for_audience
 from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
 from lanyinglog.push.notifications.templates import Template
 from lanyinglog.push.notifications.wakes import Wake, wake_users
-from lanyinglog.push.rows import parse_row
+from lanyinglog.push.rows import decode_row, parse_row
 from lanyinglog.push.timers import set_timer
 from lanyinglog.push.transaction import Changes, deletion
 
@@ -62,7 +62,7 @@ class BroadcastRun:
         broadcast = parse_row(setup.get(broadcast_key(id)), Broadcast.from_json)
         if broadcast is None:
             return None
-        progress = parse_row(setup.get(progress_key(id)), BroadcastProgress.from_json)
+        progress = decode_row(setup.get(progress_key(id)), BroadcastProgress)
         if progress is None or len(progress.variants) != len(broadcast.variants):
             progress = cls.new(id, broadcast).progress
         return cls(id, broadcast, progress, pause_key(id) in setup, cancel_key(id) in setup)
@@ -72,7 +72,7 @@ class BroadcastRun:
         return created_at(self.id) + self.broadcast.ttl_s
 
     def save(self, changes: Changes) -> None:
-        changes.put(SETUP_TABLE, progress_key(self.id), self.progress.to_json())
+        changes.put(SETUP_TABLE, progress_key(self.id), self.progress)
 
     def proceed(self, changes: Changes, now: float, *, at: float | None = None) -> None:
         """Saves the progress, with the message for the next step: now, or at the time ``at``."""
@@ -245,7 +245,7 @@ class OutcomeRows:
 
     def __init__(self, rows: Mapping[str, Row], total: Row | None) -> None:
         self._rows = rows
-        self._total = parse_row(total, Comparison.from_json) or Comparison()
+        self._total = decode_row(total, Comparison) or Comparison()
         self._changed: dict[str, UserOutcomes] = {}
         self._users_by_counts: Counter[tuple[bool, int, int]] = Counter()  # how their number has changed
 
@@ -268,7 +268,7 @@ class OutcomeRows:
     def _take(self, user: str, is_held_out: bool) -> UserOutcomes:
         key = user_key(user)
         if key not in self._changed:
-            self._changed[key] = parse_row(self._rows.get(key), UserOutcomes.from_json) or UserOutcomes()
+            self._changed[key] = decode_row(self._rows.get(key), UserOutcomes) or UserOutcomes()
         outcomes = self._changed[key]
         self._users_by_counts[is_held_out, outcomes.assigned, outcomes.opened] -= 1
         return outcomes
@@ -276,8 +276,8 @@ class OutcomeRows:
     def save(self, changes: Changes) -> None:
         """Writes the changed rows of users and the new sum to ``changes``. Call it only once."""
         for key, outcomes in self._changed.items():
-            changes.put(OUTCOMES_TABLE, key, outcomes.to_json())
+            changes.put(OUTCOMES_TABLE, key, outcomes)
         for (is_held_out, assigned, opened), users in self._users_by_counts.items():
             self._total.add(is_held_out, GroupSums.of_user(assigned, opened) * users)
         if self._changed:
-            changes.put(SETUP_TABLE, LIFT_KEY, self._total.to_json())
+            changes.put(SETUP_TABLE, LIFT_KEY, self._total)

@@ -2,23 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from datetime import timedelta
 from functools import lru_cache
-from typing import Any
+from typing import Annotated, Self
+
+from msgspec import Meta, Struct
 
 from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import Row
 from lanyinglog.push.broadcasts.learning.hours import HOURS, Visits
 from lanyinglog.push.notifications.profiles import Preferences
 from lanyinglog.push.notifications.quiet_hours import DAY_S, local_time
-from lanyinglog.push.rows import parse_row, seconds
+from lanyinglog.push.rows import Seconds, decode_row
 from lanyinglog.push.transaction import Changes
 
 VISITS_GROUP = "push.visits"
 VISITS_TABLE = "push.visits"
 PRECISION_S = 60
 """An event this soon after the last one is not stored, so an app that reports each click costs few writes."""
+_COUNT_RANGE = Meta(ge=0, lt=10**15)
+_Count = Annotated[int, _COUNT_RANGE] | Annotated[float, _COUNT_RANGE]  # most are 0, which is shorter than 0.0
+
+
+class VisitsRow(Struct, frozen=True, omit_defaults=True):
+    """`Visits` as they are stored, with rounded numbers."""
+
+    hours: Annotated[tuple[_Count, ...], Meta(min_length=HOURS, max_length=HOURS)]
+    last: Seconds
+    utc: bool = False
+
+    @classmethod
+    def of(cls, visits: Visits) -> Self:
+        return cls(tuple(round(count, 5) or 0 for count in visits.by_hour), round(visits.last, 3), visits.in_utc)
+
+    def visits(self) -> Visits:
+        return Visits(self.hours, self.last, self.utc)
 
 
 def count_visits(
@@ -36,7 +55,7 @@ def count_visits(
         if at - visits.last >= PRECISION_S:
             visits = visits.with_event(at, local_time(at, preferences.zone or "UTC").hour)
     if visits.last != before.last:
-        changes.put(VISITS_TABLE, user_key(user), visits_row(visits))
+        changes.put(VISITS_TABLE, user_key(user), VisitsRow.of(visits))
 
 
 def in_zone(visits: Visits, zone: str) -> Visits:
@@ -52,17 +71,6 @@ def _hours_ahead(zone: str, day: int) -> int:
     return (local_time(day * DAY_S, zone).utcoffset() or timedelta()) // timedelta(hours=1)
 
 
-def visits_row(visits: Visits) -> dict[str, Any]:
-    row = {"hours": [round(count, 5) or 0 for count in visits.by_hour], "last": round(visits.last, 3)}
-    return row | {"utc": True} if visits.in_utc else row
-
-
-def visits_from_row(value: Mapping[str, Any]) -> Visits:
-    counts = tuple(map(float, value["hours"]))
-    if len(counts) != HOURS or min(counts) < 0 or not sum(counts) < 1e15:
-        raise ValueError(f"hours must be {HOURS} counts")
-    return Visits(counts, seconds(value["last"]), bool(value.get("utc")))
-
-
 def visits_of(row: Row | None) -> Visits | None:
-    return parse_row(row, visits_from_row)
+    stored = decode_row(row, VisitsRow)
+    return None if stored is None else stored.visits()

@@ -6,13 +6,16 @@ They are not timers, because the broadcaster releases them only as fast as the s
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from contextlib import suppress
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, Struct
 
 from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import Row
 from lanyinglog.push.broadcasts.assignment import Slot
 from lanyinglog.push.broadcasts.broadcast import WAVES_TABLE
-from lanyinglog.push.rows import parse_row, seconds
+from lanyinglog.push.rows import MALFORMED, Seconds, decode
 from lanyinglog.push.transaction import Changes
 
 WAVE_USERS_MAX = 200
@@ -23,6 +26,13 @@ class Wave(NamedTuple):
     key: str
     slot: Slot
     users: Sequence[str]
+
+
+class _WaveRow(Struct):
+    after_trial: bool
+    due: Seconds
+    opted_out: bool
+    users: Annotated[Sequence[str], Meta(max_length=WAVE_USERS_MAX)]
 
 
 def wave_prefix(id: str) -> str:
@@ -37,17 +47,14 @@ def put_waves(changes: Changes, id: str, users_by_slot: Mapping[Slot, Sequence[s
     for slot, users in users_by_slot.items():
         for start in range(0, len(users), WAVE_USERS_MAX):
             key = f"{wave_prefix(id)}{slot.after_trial:d}.{slot.due:011d}.{number:010d}"
-            changes.put(WAVES_TABLE, key, slot._asdict() | {"users": users[start : start + WAVE_USERS_MAX]})
+            changes.put(WAVES_TABLE, key, _WaveRow(*slot, users[start : start + WAVE_USERS_MAX]))
             number += 1
 
 
 def wave_of(row: Row) -> Wave:
     """Parses a row of the waves table. A malformed row is a wave without users, so that it is removed."""
-
-    def read(value: Mapping[str, Any]) -> Wave:
-        users = value["users"]
-        if not isinstance(users, list) or len(users) > WAVE_USERS_MAX or not all(map(user_key, users)):
-            raise ValueError(f"users must be a list of up to {WAVE_USERS_MAX} names")
-        return Wave(row.key, Slot(bool(value["after_trial"]), int(seconds(value["due"])), value["opted_out"]), users)
-
-    return parse_row(row, read) or Wave(row.key, Slot(), ())
+    with suppress(*MALFORMED):
+        stored = decode(row.value, _WaveRow)
+        if all(map(user_key, stored.users)):
+            return Wave(row.key, Slot(stored.after_trial, int(stored.due), stored.opted_out), stored.users)
+    return Wave(row.key, Slot(), ())

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple
+
+from msgspec import Struct, field
 
 from lanyinglog.format.notifications import check_ids
 from lanyinglog.format.tables import Row
 from lanyinglog.push.names import USERS_TABLE
 from lanyinglog.push.notifications.categories import CAP_MAX, PERIODS_S, Cap
-from lanyinglog.push.rows import MALFORMED, clip, optional_text, parse_row, seconds, text
+from lanyinglog.push.rows import MALFORMED, Seconds, clip, convert, decode_row
 from lanyinglog.push.transaction import Changes
 
 HISTORY_MAX = 20
@@ -26,7 +26,7 @@ class Step(NamedTuple):
     ``device`` is the start of a device's id.
     """
 
-    at: float
+    at: Seconds
     status: str
     reason: str | None = None
     provider: str | None = None
@@ -40,27 +40,14 @@ class Step(NamedTuple):
             values.pop()
         return values
 
-    @classmethod
-    def from_row(cls, values: list[Any]) -> Self:
-        at, status, reason, provider, device, variant = [*values, *[None] * 4][:6]
-        reason, provider, device = map(optional_text, (reason, provider, device))
-        return cls(seconds(at), text(status), reason, provider, device, None if variant is None else int(variant))
 
-
-@dataclass(slots=True)
-class Decisions:
+class Decisions(Struct, kw_only=True):
     """The steps of each notification. They stay as stored until asked for, since planning only appends."""
 
-    by_id: dict[str, list[list[Any]]] = field(default_factory=dict)
+    by_id: dict[str, list[list[int | float | str | None]]] = field(default_factory=dict, name="steps")
 
-    def to_json(self) -> dict[str, Any]:
-        return {"steps": self.by_id}
-
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        by_id = {id: list(steps) for id, steps in value.get("steps", {}).items()}
-        check_ids(by_id)
-        return cls(by_id)
+    def __post_init__(self) -> None:
+        check_ids(self.by_id)
 
     def add(self, id: str, step: Step) -> None:
         if len(steps := self.by_id.setdefault(id, [])) < STEPS_MAX:
@@ -73,25 +60,15 @@ class Decisions:
 
     def steps(self, id: str) -> list[Step]:
         try:
-            return list(map(Step.from_row, self.by_id.get(id, ())))
+            return convert([values[: len(Step._fields)] for values in self.by_id.get(id, ())], list[Step])
         except MALFORMED:
             return []
 
 
-@dataclass(slots=True)
-class CapCounts:
+class CapCounts(Decisions):
     """The limiter's row of a user: when devices were woken for each category that has a cap, and its own decisions."""
 
-    woken: dict[str, list[float]] = field(default_factory=dict)
-    decisions: Decisions = field(default_factory=Decisions)
-
-    def to_json(self) -> dict[str, Any]:
-        return {"woken": self.woken, **self.decisions.to_json()}
-
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        woken = {text(name): list(map(seconds, times)) for name, times in value.get("woken", {}).items()}
-        return cls(woken, Decisions.from_json(value))
+    woken: dict[str, list[Seconds]] = field(default_factory=dict)
 
     def take(self, category: str, cap: Cap, now: float) -> bool:
         """Counts one more notification of ``category``, unless that would exceed ``cap``. Returns whether it did.
@@ -110,20 +87,14 @@ class CapCounts:
         return True
 
 
-def put_steps(changes: Changes, key: str, row: Decisions | CapCounts) -> None:
-    """Writes a row with steps. Those were not checked when they were read, so malformed ones may show only now."""
-    decisions = row if isinstance(row, Decisions) else row.decisions
-    decisions.trim()
-    try:
-        changes.put(USERS_TABLE, key, row.to_json())
-    except MALFORMED:
-        decisions.by_id = {id: [step.to_row() for step in decisions.steps(id)] for id in decisions.by_id}
-        changes.put(USERS_TABLE, key, row.to_json())
+def put_steps(changes: Changes, key: str, row: Decisions) -> None:
+    row.trim()
+    changes.put(USERS_TABLE, key, row)
 
 
 def decisions_of(row: Row | None) -> Decisions:
-    return parse_row(row, Decisions.from_json) or Decisions()
+    return decode_row(row, Decisions) or Decisions()
 
 
 def counts_of(row: Row | None) -> CapCounts:
-    return parse_row(row, CapCounts.from_json) or CapCounts()
+    return decode_row(row, CapCounts) or CapCounts()

@@ -12,6 +12,8 @@ from enum import IntFlag
 from typing import Any, Self
 from urllib.parse import unquote
 
+import msgspec
+
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.notifications import Notification, check_id, check_ids, created_at, user_key
 from lanyinglog.format.tables import Row
@@ -19,7 +21,7 @@ from lanyinglog.format.topics import topic_token
 from lanyinglog.push.names import INBOX_TABLE
 from lanyinglog.push.notifications.languages import best_language
 from lanyinglog.push.notifications.templates import Template
-from lanyinglog.push.rows import MALFORMED, optional_text, parse_row, seconds, text, without_none
+from lanyinglog.push.rows import MALFORMED, NotificationId, Seconds, decode_row, parse_row
 from lanyinglog.push.timers import set_timer
 from lanyinglog.push.transaction import Changes, deletion
 
@@ -129,8 +131,7 @@ def _in_all_languages(notification: Notification, template: Template | None) -> 
     return shown[template.default] | {"languages": languages}
 
 
-@dataclass(slots=True)
-class InboxIndex:
+class InboxIndex(msgspec.Struct):
     """What the planner needs to know of a user's inbox, without a scan.
 
     ``ids`` are those of the user's own rows, oldest first. ``collapse`` has the newest id for each collapse key.
@@ -139,35 +140,21 @@ class InboxIndex:
     forgotten.
     """
 
-    ids: list[str] = field(default_factory=list)
-    collapse: dict[str, str] = field(default_factory=dict)
-    marks: dict[str, int] = field(default_factory=dict)
-    expiry: float = 0.0
+    ids: list[str] = msgspec.field(default_factory=list)
+    collapse: dict[str, str] = msgspec.field(default_factory=dict)
+    marks: dict[str, int] = msgspec.field(default_factory=dict)
+    expiry: Seconds = 0.0
     first: str | None = None
-    waits: dict[str, tuple[str, float]] = field(default_factory=dict)
+    waits: dict[str, tuple[NotificationId, Seconds]] = msgspec.field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        check_ids([*self.ids, *self.collapse.values(), *self.marks])
 
     def to_json(self) -> dict[str, Any]:
-        return {
-            "ids": self.ids,
-            "collapse": self.collapse,
-            "marks": self.marks,
-            "expiry": self.expiry,
-            "first": self.first,
-            **without_none(waits=self.waits or None),
-        }
-
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        index = cls(
-            list(value["ids"]),
-            {text(key): id for key, id in value.get("collapse", {}).items()},
-            {id: int(mark) for id, mark in value.get("marks", {}).items()},
-            seconds(value.get("expiry", 0)),
-            optional_text(value.get("first")),
-            {text(key): (check_id(id), seconds(at)) for key, (id, at) in value.get("waits", {}).items()},
-        )
-        check_ids([*index.ids, *index.collapse.values(), *index.marks])
-        return index
+        row = msgspec.structs.asdict(self)
+        if not self.waits:
+            del row["waits"]
+        return row
 
     def is_read(self, id: str) -> bool:
         return bool(self.marks.get(id, 0) & Mark.READ.value)
@@ -230,4 +217,4 @@ class InboxIndex:
 
 
 def index_of(row: Row | None) -> InboxIndex:
-    return parse_row(row, InboxIndex.from_json) or InboxIndex()
+    return decode_row(row, InboxIndex) or InboxIndex()

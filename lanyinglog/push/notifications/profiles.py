@@ -14,7 +14,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from hashlib import sha256
-from typing import Any, Self
+from typing import Annotated, Any, Self
+
+from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.names import ascii_alias, from_alias
@@ -23,7 +26,7 @@ from lanyinglog.format.tables import Row
 from lanyinglog.push.notifications.languages import check_language
 from lanyinglog.push.notifications.quiet_hours import DAY_S, QuietHours, check_zone
 from lanyinglog.push.providers.tokens import usual_spellings
-from lanyinglog.push.rows import MALFORMED, optional_text, parse_object, parse_row, seconds, text, without_none
+from lanyinglog.push.rows import MALFORMED, Seconds, convert, decode, text, without_none
 
 DEVICES_MAX = 20
 DEVICE_BYTES_MAX = 4_096
@@ -44,6 +47,7 @@ CACHED_BYTES_MAX = 1_536
 
 _PROVIDER = re.compile(r"[a-z][a-z0-9_-]{0,31}")
 _DEVICE_ID = re.compile(r"[0-9a-f]{32}")
+_DeviceId = Annotated[str, Meta(pattern=rf"\A{_DEVICE_ID.pattern}\Z")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,21 +196,26 @@ class Device:
             **without_none(language=self.language),
         }
 
-    @classmethod
-    def from_row(cls, value: Mapping[str, Any]) -> Self:
-        return cls(
-            check_device_id(value["id"]),
-            check_provider(value["provider"]),
-            text(value["token"]),
-            {text(name): text(key) for name, key in value.get("keys", {}).items()},
-            int(value["registered"]),
-            seconds(value["seen"]),
-            tuple(map(text, value.get("secrets", ()))),
-            optional_text(value.get("suspended")),
-            tuple(map(check_device_id, value.get("aliases", ()))),
-            optional_text(value.get("suspended_with")),
-            optional_text(value.get("language")),
-        )
+
+class _DeviceRow(Struct, kw_only=True):
+    """The fields of `Device`, in its order, as `Device.to_row` stores them."""
+
+    id: _DeviceId
+    provider: Annotated[str, Meta(pattern=rf"\A{_PROVIDER.pattern}\Z")]
+    token: str
+    keys: dict[str, str] = {}
+    registered: int
+    seen: Seconds
+    secrets: tuple[str, ...] = ()
+    suspended: str | None = None
+    aliases: tuple[_DeviceId, ...] = ()
+    suspended_with: str | None = None
+    language: str | None = None
+
+
+def device_of(fields: Mapping[str, Any]) -> Device:
+    """Builds a device of ``fields``, which are as in its row. Raises one of `MALFORMED`."""
+    return Device(*astuple(convert(fields, _DeviceRow)))
 
 
 def address_of(device: Device) -> tuple[str, str]:
@@ -284,21 +293,20 @@ class Profile:
             **without_none(chose_zone=self.chose_zone or None, removals=self.removals),
         }
 
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        devices = [Device.from_row(row) for row in value.get("devices", ())]
-        return cls(
-            _stored_preferences(value.get("preferences", {})),
-            _one_for_each_address(devices) if len(devices) > 1 else {device.id: device for device in devices},
-            int(value.get("applied", 0)),
-            seconds(value.get("expiry", 0)),
-            bool(value.get("chose_zone")),
-            (int(value["removals"][0]), int(value["removals"][1])) if "removals" in value else None,
-        )
+
+class _ProfileRow(Struct):
+    """The fields of `Profile`, in its order, as `Profile.to_json` stores them."""
+
+    preferences: dict[str, Any] = {}
+    devices: tuple[_DeviceRow, ...] = ()
+    applied: int = 0
+    expiry: Seconds = 0.0
+    chose_zone: bool = False
+    removals: tuple[int, int] | None = None
 
 
 def profile_of(row: Row | None) -> Profile:
-    return parse_row(row, Profile.from_json) or Profile()
+    return Profile() if row is None else _parse_profile(row.value)
 
 
 def shared_profile_of(row: Row | None) -> Profile:
@@ -307,15 +315,20 @@ def shared_profile_of(row: Row | None) -> Profile:
     The stages read a row in turn, and so it is parsed once. The cache is keyed by the bytes that have just been read,
     and so is never stale.
     """
-    return profile_of(row) if row is None or len(row.value) > CACHED_BYTES_MAX else _parse_profile(row.value)
+    return profile_of(row) if row is None or len(row.value) > CACHED_BYTES_MAX else _cached_profile(row.value)
 
 
-@lru_cache(maxsize=CACHED_PROFILES_MAX)
 def _parse_profile(value: bytes) -> Profile:
     try:
-        return Profile.from_json(parse_object(value))
+        row = decode(value, _ProfileRow)
+        devices = [Device(*astuple(device)) for device in row.devices]
+        by_id = _one_for_each_address(devices) if len(devices) > 1 else {device.id: device for device in devices}
+        return Profile(_stored_preferences(row.preferences), by_id, *astuple(row)[2:])
     except MALFORMED:
         return Profile()
+
+
+_cached_profile = lru_cache(maxsize=CACHED_PROFILES_MAX)(_parse_profile)
 
 
 @lru_cache(maxsize=256)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Any, Self
+from typing import Any
 
 import msgspec
 
-from lanyinglog.format.notifications import check_id, user_key
+from lanyinglog.format.notifications import user_key
 from lanyinglog.push.names import RECEIPTS_TOPIC
-from lanyinglog.push.rows import clip, encode_json, seconds, without_none
+from lanyinglog.push.rows import NotificationId, Seconds, clip, encode_json
 from lanyinglog.push.transaction import Changes, PushMessage
 
 
@@ -34,24 +34,16 @@ class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
     with which the user has opened it.
     """
 
-    id: str
+    id: NotificationId
     user: str
     status: ReceiptStatus
-    at: float
+    at: Seconds
     reason: str | None = None
     provider: str | None = None
     device: str | None = None
     broadcast: bool = False
     variant: int | None = None
     action: str | None = None
-
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        receipt = msgspec.convert(without_none(**value), cls, strict=False)
-        check_id(receipt.id)
-        seconds(receipt.at)
-        encode_json(receipt)  # refuses lone surrogates
-        return receipt
 
     def add_to(self, changes: Changes) -> bytes:
         """Adds the receipt's message to ``changes``, and returns its payload."""

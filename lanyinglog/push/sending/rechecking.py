@@ -109,7 +109,7 @@ def _is_outdated(job: SendJob, user: str, category: Category | None, rows: RowsB
     if newer is None:
         return None
     steps = decisions_of(users.get(names.history_key(user))).steps(newer)
-    steps += counts_of(users.get(names.counts_key(user))).decisions.steps(newer)
+    steps += counts_of(users.get(names.counts_key(user))).steps(newer)
     statuses = {step.status for step in steps}
     if category is not None and category.cap is not None and QUEUED not in statuses:
         return None  # it has used up part of the cap, which may stop the successor

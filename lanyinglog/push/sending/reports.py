@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Literal
 
+from msgspec import structs
+
 from lanyinglog.push.notifications.commands import CommandType, command, record
 from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
 from lanyinglog.push.notifications.send_jobs import SendJob, Target
@@ -44,4 +46,4 @@ def report_held(changes: Changes, job: SendJob, target: Target, result: SendResu
     """Tells `why` that ``target`` waits for a quota. For a broadcast, `why` finds the row of the app's by itself."""
     if not job.broadcast or result.quota == "device":
         held = QuotaWait(job.id, job.broadcast, now, result.renews_at, clip(result.reason), job.provider, target.device)
-        changes.add(command(CommandType.RECORD, target.user, held=held._asdict()))
+        changes.add(command(CommandType.RECORD, target.user, held=structs.asdict(held)))

@@ -29,14 +29,14 @@ from lanyinglog.push.broadcasts.broadcast import (
     setup_keys,
 )
 from lanyinglog.push.broadcasts.learning.top_share import MemberSample
-from lanyinglog.push.broadcasts.progress import QueuedCounts, Survey, counts_in
+from lanyinglog.push.broadcasts.progress import QueuedCounts, Survey
 from lanyinglog.push.broadcasts.steps import BroadcastRun, OutcomeRows
 from lanyinglog.push.broadcasts.waves import Wave, wave_of, wave_prefix
 from lanyinglog.push.names import BROADCASTS_TOPIC, INBOX_TABLE, SETUP_TABLE, template_key
 from lanyinglog.push.notifications.inbox import audience_inbox_key, entry_of
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.templates import template_of
-from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object
+from lanyinglog.push.rows import MALFORMED, convert, flaw_of, parse_object
 from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.broadcasts import tally
 from lanyinglog.pusher.broadcasts.backlog import SendBacklog
@@ -237,8 +237,8 @@ def _checked(message: dict[str, Any]) -> Mapping[str, Any]:
             check_id(message["id"])
             statuses = message["receipts"].items()
             message["receipts"] = {ReceiptStatus(status).value: int(count) for status, count in statuses}
-            message["skipped_by"] = counts_in(message.get("skipped_by", {}))
-            message["queued"] = QueuedCounts.from_json(message.get("queued"))
+            message["skipped_by"] = convert(message.get("skipped_by", {}), dict[str, int])
+            message["queued"] = convert(message.get("queued", {}), QueuedCounts)
             message["openers"] = [user for user in message["openers"][: tally.RECEIPTS_MAX] if user_key(user)]
         case "forget":
             user_key(message["user"])

@@ -11,6 +11,9 @@ import math
 from dataclasses import dataclass
 from enum import StrEnum
 
+from msgspec import Struct
+from msgspec.structs import astuple
+
 Z_95 = 1.959964
 OPENS_MIN = 5
 """With fewer opens in a group, the normal approximation does not hold."""
@@ -22,8 +25,7 @@ class LiftVerdict(StrEnum):
     UNKNOWN = "not known yet"
 
 
-@dataclass(frozen=True, slots=True)
-class GroupSums:
+class GroupSums(Struct, frozen=True, array_like=True):
     """The sums of assigned and opened broadcasts over the users of one group, with their squares and products. When a
     user's counts change, the old part is taken out.
     """
@@ -45,13 +47,10 @@ class GroupSums:
         return cls(users, opens, users, opens, opens)
 
     def __add__(self, other: GroupSums) -> GroupSums:
-        return GroupSums(*(ours + theirs for ours, theirs in zip(self.as_list(), other.as_list(), strict=True)))
+        return GroupSums(*(ours + theirs for ours, theirs in zip(astuple(self), astuple(other), strict=True)))
 
     def __mul__(self, users: int) -> GroupSums:
-        return GroupSums(*(total * users for total in self.as_list()))
-
-    def as_list(self) -> list[int]:
-        return [self.assigned, self.opens, self.assigned_squares, self.opens_squares, self.products]
+        return GroupSums(*(total * users for total in astuple(self)))
 
     @property
     def rate(self) -> float:
