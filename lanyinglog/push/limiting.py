@@ -217,4 +217,6 @@ class _Limiter:
         for job, targets in self._sends.values():
             add_send_jobs(self._changes, job, targets)
         for id, queued in self._queued.items():
-            self._changes.add(broadcaster_message("count", id=id, receipts={}, openers=[], queued=structs.asdict(queued)))
+            self._changes.add(
+                broadcaster_message("count", id=id, receipts={}, openers=[], queued=structs.asdict(queued))
+            )

@@ -7,12 +7,13 @@ a later release may have added.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Annotated, Any, TypeVar
 
 import msgspec
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.format.notifications import Notification
 from lanyinglog.format.tables import Row
 
 T = TypeVar("T")
@@ -45,6 +46,12 @@ def decode_row(row: Row | None, kind: type[T]) -> T | None:
 def convert(value: object, kind: type[T]) -> T:
     """Reads a part of what `parse_object` has returned as a ``kind``. Raises one of `MALFORMED`."""
     return decode(encode_json(value), kind)  # unlike `msgspec.convert`, this refuses lone surrogates
+
+
+def with_notification(value: Mapping[str, Any], kind: type[T]) -> T:
+    """Reads ``value`` as `convert` does, for a ``kind`` that has a ``notification``, which reads itself."""
+    encode_json(value)  # refuses lone surrogates
+    return msgspec.convert({**value, "notification": Notification.from_json(value["notification"])}, kind, strict=False)
 
 
 def parse_object(encoded: bytes) -> dict[str, Any]:

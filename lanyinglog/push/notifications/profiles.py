@@ -47,7 +47,8 @@ CACHED_BYTES_MAX = 1_536
 
 _PROVIDER = re.compile(r"[a-z][a-z0-9_-]{0,31}")
 _DEVICE_ID = re.compile(r"[0-9a-f]{32}")
-_DeviceId = Annotated[str, Meta(pattern=rf"\A{_DEVICE_ID.pattern}\Z")]
+ProviderName = Annotated[str, Meta(pattern=rf"\A{_PROVIDER.pattern}\Z")]
+DeviceId = Annotated[str, Meta(pattern=rf"\A{_DEVICE_ID.pattern}\Z")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,15 +201,15 @@ class Device:
 class _DeviceRow(Struct, kw_only=True):
     """The fields of `Device`, in its order, as `Device.to_row` stores them."""
 
-    id: _DeviceId
-    provider: Annotated[str, Meta(pattern=rf"\A{_PROVIDER.pattern}\Z")]
+    id: DeviceId
+    provider: ProviderName
     token: str
     keys: dict[str, str] = {}
     registered: int
     seen: Seconds
     secrets: tuple[str, ...] = ()
     suspended: str | None = None
-    aliases: tuple[_DeviceId, ...] = ()
+    aliases: tuple[DeviceId, ...] = ()
     suspended_with: str | None = None
     language: str | None = None
 

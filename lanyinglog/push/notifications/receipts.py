@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from enum import StrEnum
-from typing import Any
 
 import msgspec
 
@@ -52,7 +50,3 @@ class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
         )
         changes.add(PushMessage(RECEIPTS_TOPIC, payload, user_key(self.user).encode()))
         return payload
-
-
-def variant_in(value: Mapping[str, Any]) -> int | None:
-    return None if value.get("variant") is None else int(value["variant"])

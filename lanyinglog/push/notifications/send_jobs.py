@@ -7,13 +7,13 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Self
 
 import msgspec
+from msgspec import structs
 
-from lanyinglog.format.notifications import Notification, check_id, created_at, user_key
+from lanyinglog.format.notifications import Notification, created_at, user_key
 from lanyinglog.push.audiences import audience_in
 from lanyinglog.push.names import ProviderQueue
-from lanyinglog.push.notifications.profiles import Device, check_device_id, check_provider
-from lanyinglog.push.notifications.receipts import variant_in
-from lanyinglog.push.rows import encode_json, text, without_none
+from lanyinglog.push.notifications.profiles import Device, DeviceId, ProviderName
+from lanyinglog.push.rows import NotificationId, encode_json, with_notification
 from lanyinglog.push.transaction import Changes, PushMessage
 
 TARGETS_MAX = 100
@@ -22,17 +22,17 @@ TARGETS_BYTES_MAX = 48 << 10
 _AUTHORITY = re.compile(r"https?://([\w.:\[\]-]{1,260})/", re.ASCII)
 
 
-class Target(msgspec.Struct, frozen=True):
+class Target(msgspec.Struct, frozen=True, omit_defaults=True):
     """One registration of a user's device. ``registered`` is its timestamp, in ns.
 
     ``unread`` is for the badge of that name. A sender counts it before each attempt, so it is not stored.
     """
 
     user: str
-    device: str
+    device: DeviceId
     registered: int
     token: str
-    keys: Mapping[str, str]
+    keys: Mapping[str, str] = msgspec.field(default_factory=dict)
     unread: int | None = None
 
     @classmethod
@@ -49,20 +49,8 @@ class Target(msgspec.Struct, frozen=True):
         """About the size of its JSON."""
         return 120 + len(self.user) + len(self.token) + sum(map(len, self.keys.values()))
 
-    def to_json(self) -> dict[str, Any]:
-        value = {"user": self.user, "device": self.device, "registered": self.registered, "token": self.token}
-        return {**value, "keys": self.keys} if self.keys else value
 
-    @classmethod
-    def from_json(cls, value: Mapping[str, Any]) -> Self:
-        user_key(value["user"])
-        keys = {text(name): text(key) for name, key in value.get("keys", {}).items()}
-        return cls(
-            value["user"], check_device_id(value["device"]), int(value["registered"]), text(value["token"]), keys
-        )
-
-
-class SendJob(msgspec.Struct, frozen=True):
+class SendJob(msgspec.Struct, frozen=True, omit_defaults=True):
     """A message that tells a provider's senders to send one notification to some devices.
 
     ``attempt`` counts the earlier attempts for these targets. ``delayed`` says that it has been held on purpose.
@@ -72,9 +60,9 @@ class SendJob(msgspec.Struct, frozen=True):
     ``title_args`` and ``body_args`` name those that each text uses.
     """
 
-    id: str
+    id: NotificationId
     notification: Notification
-    provider: str
+    provider: ProviderName
     targets: tuple[Target, ...]
     broadcast: bool = False
     variant: int | None = None
@@ -104,47 +92,21 @@ class SendJob(msgspec.Struct, frozen=True):
 
     def message(self, targets: Iterable[Target] | None = None) -> PushMessage:
         """The job as a message for its queue's topic, with its own targets or with ``targets`` instead."""
-        value = without_none(
-            id=self.id,
-            notification=self.notification.to_json(),
-            provider=self.provider,
-            targets=[target.to_json() for target in (self.targets if targets is None else targets)],
-            broadcast=self.broadcast or None,
-            variant=self.variant,
-            attempt=self.attempt or None,
-            delayed=self.delayed or None,
-            overdue=self.overdue or None,
-            audience=self.audience,
-            template_ids=self.template_ids,
-            template_args=self.template_args,
-            title_args=self.title_args or None,
-            body_args=self.body_args or None,
-        )
+        stored = [
+            target if target.unread is None else structs.replace(target, unread=None)
+            for target in (self.targets if targets is None else targets)
+        ]
+        value = structs.replace(self, notification=self.notification.to_json(), targets=stored)
         return PushMessage(self.queue.topic(self.provider), encode_json(value))
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Self:
         """Reads a job from the JSON of its message. Raises one of `rows.MALFORMED`."""
-        return cls(
-            check_id(value["id"]),
-            Notification.from_json(value["notification"]),
-            check_provider(value["provider"]),
-            tuple(map(Target.from_json, value["targets"])),
-            bool(value.get("broadcast")),
-            variant_in(value),
-            int(value.get("attempt", 0)),
-            bool(value.get("delayed")),
-            bool(value.get("overdue")),
-            audience_in(value),
-            _texts(value.get("template_ids")),
-            _texts(value.get("template_args")),
-            tuple(map(text, value.get("title_args", ()))),
-            tuple(map(text, value.get("body_args", ()))),
-        )
-
-
-def _texts(value: Any) -> dict[str, str] | None:
-    return None if value is None else {text(name): text(item) for name, item in value.items()}
+        job = with_notification(value, cls)
+        for target in job.targets:
+            user_key(target.user)
+        audience_in(value)
+        return job
 
 
 def add_send_jobs(changes: Changes, job: SendJob, targets: Iterable[Target]) -> None:

@@ -8,11 +8,10 @@ from typing import Any, Self
 import msgspec
 from msgspec import structs
 
-from lanyinglog.format.notifications import Notification, check_id, compact_json, created_at, user_key
+from lanyinglog.format.notifications import Notification, compact_json, created_at, user_key
 from lanyinglog.push.audiences import audience_in
 from lanyinglog.push.names import WAKE_TOPIC, shard_key
-from lanyinglog.push.notifications.receipts import variant_in
-from lanyinglog.push.rows import clip, optional_text, without_none
+from lanyinglog.push.rows import NotificationId, clip, encode_json, with_notification
 from lanyinglog.push.timers import set_timer
 from lanyinglog.push.transaction import Changes, PushMessage
 
@@ -20,14 +19,14 @@ USERS_MAX = 100
 """In one message."""
 
 
-class Wake(msgspec.Struct, frozen=True):
+class Wake(msgspec.Struct, frozen=True, omit_defaults=True):
     """A request to wake the devices of ``users`` for one notification.
 
     ``note`` is for `why`, such as the reason for this hour or variant. ``delayed``, ``overdue`` and ``audience`` are as
     in `SendJob`.
     """
 
-    id: str
+    id: NotificationId
     notification: Notification
     users: tuple[str, ...]
     broadcast: bool = False
@@ -46,35 +45,14 @@ class Wake(msgspec.Struct, frozen=True):
         """Whether the user's index must be read, so that the cap is not spent on what is read or replaced."""
         return self.delayed or self.broadcast or (self.notification.collapse is not None and not self.overdue)
 
-    def to_json(self) -> dict[str, Any]:
-        return without_none(
-            id=self.id,
-            notification=self.notification.to_json(),
-            users=self.users,
-            broadcast=self.broadcast or None,
-            variant=self.variant,
-            note=self.note and clip(self.note),
-            delayed=self.delayed or None,
-            overdue=self.overdue or None,
-            audience=self.audience,
-        )
-
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Self:
-        users = value["users"]
-        if not isinstance(users, list) or len(users) > USERS_MAX or not all(map(user_key, users)):
+        """Reads a wake from the JSON of its message. Raises one of `rows.MALFORMED`."""
+        wake = with_notification(value, cls)
+        if len(wake.users) > USERS_MAX or not all(map(user_key, wake.users)):
             raise ValueError(f"users must be a list of up to {USERS_MAX} names")
-        return cls(
-            check_id(value["id"]),
-            Notification.from_json(value["notification"]),
-            tuple(users),
-            bool(value.get("broadcast")),
-            variant_in(value),
-            optional_text(value.get("note")),
-            bool(value.get("delayed")),
-            bool(value.get("overdue")),
-            audience_in(value),
-        )
+        audience_in(value)
+        return wake
 
 
 def wake_users(changes: Changes, wake: Wake, *, at: float | None = None) -> None:
@@ -82,10 +60,12 @@ def wake_users(changes: Changes, wake: Wake, *, at: float | None = None) -> None
     by_shard: dict[bytes, list[str]] = {}
     for user in wake.users:
         by_shard.setdefault(shard_key(user), []).append(user)
-    value = structs.replace(wake, delayed=wake.delayed or at is not None).to_json()
+    is_delayed, note = wake.delayed or at is not None, wake.note and clip(wake.note)
+    stored = structs.replace(wake, notification=wake.notification.to_json(), note=note, delayed=is_delayed)
     for shard, users in by_shard.items():
         for start in range(0, len(users), USERS_MAX):
-            message = PushMessage(WAKE_TOPIC, compact_json(value | {"users": users[start : start + USERS_MAX]}), shard)
+            part = structs.replace(stored, users=users[start : start + USERS_MAX])
+            message = PushMessage(WAKE_TOPIC, encode_json(part), shard)
             if at is None:
                 changes.add(message)
             else:
