@@ -68,6 +68,8 @@ def _print_health(worker: dict[str, Any]) -> None:
     if worker["process"]:
         name += f", process {worker['process']}"
     output.note(f"{name}: {worker['recent_failures']:,} of {worker['recent_jobs']:,} recent jobs failed")
+    if worker.get("active"):
+        output.note("  it is the active worker, and any others are standbys")
     if worker["failing"]:
         output.note("  its last ten jobs have failed, so beside a healthy worker it gets one every 5 s")
 

@@ -305,12 +305,13 @@ class GroupAdmin:
         row, active = self._describe(term, name), term.active(name)
         members = {} if active is None else active.dispatcher.members
         connections = {} if active is None else active.connections
-        listed = islice(members.values(), WORKERS_LISTED_MAX)
         group = self._reader.group_table[name]
+        active_id = "" if active is None else active.dispatcher.active
+        listed = islice(members.values(), WORKERS_LISTED_MAX)
         return {
             **row,
             "options": group.settings.as_dict(),
-            "workers": [_describe_worker(member, connections.get(member)) for member in listed],
+            "workers": [_describe_worker(member, connections.get(member), active_id) for member in listed],
             "letter_seqs": RangeSet(group.letters.within(self._reader.first_seq, SEQ_MAX)[:LETTERS_LISTED_MAX]).flat(),
             "letters_missed": letters_missed(group, self._reader.first_seq),
             "floor": group.floor,
@@ -328,7 +329,7 @@ def _unasked_filters(dispatcher: Dispatcher | None, filters: Sequence[str]) -> l
     return sorted(unasked)
 
 
-def _describe_worker(member: Member, connection: MemberConnection | None) -> dict[str, Any]:
+def _describe_worker(member: Member, connection: MemberConnection | None, active_id: str) -> dict[str, Any]:
     recent = member.outcomes.recent(time.time_ns())
     return {
         "member": member.id,
@@ -338,6 +339,7 @@ def _describe_worker(member: Member, connection: MemberConnection | None) -> dic
         "held": len(member.held),
         **slots_of_member(member)._asdict(),
         "oldest": next(iter(member.held), None),
+        "active": member.id == active_id,
         "silent": member.is_silent,
         "recent_jobs": recent.jobs,
         "recent_failures": recent.failures,

@@ -42,6 +42,7 @@ from lanyinglog.format.levels import (
     MISSED_CLEARED_SINCE,
     OWNERS_SINCE,
     SEEK_BACK_SINCE,
+    STANDBY_SINCE,
 )
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.ranges import ENDLESS, RangeSet
@@ -99,6 +100,10 @@ class Group:
     """Checksums of the values that its options had before they were changed."""
     owner: str = ""
     """Who created it (`format.owners`)."""
+    last_job: int = 0
+    """The seq of the job that an exclusive group has finished last. It is 0 before the first, and after a seek."""
+    active: str = ""
+    """The id of an exclusive group's active worker, as far as a leader has recorded it (`groups.delivery.standby`)."""
     redriven: int = field(default=0, compare=False)
     """How many dead letters this process has seen redriven. The leader detects a redrive by it."""
 
@@ -157,6 +162,14 @@ class Group:
         """Whether message ``seq`` is unsettled, regardless of the filters."""
         return seq in self.failed or seq not in self.done
 
+    def note_finished(self, seq: int) -> None:
+        """Makes ``seq`` the `last_job` of an exclusive group. Call it before the message is settled."""
+        if self.settings.mode is not Mode.EXCLUSIVE:
+            return
+        # An ack may be applied after the transaction of a later job. Only a redriven dead letter comes out of order.
+        if seq > self.last_job or seq in self.failed:
+            self.last_job = seq
+
     def settle(self, start: int, stop: int) -> list[int]:
         """Settles ``range(start, stop)``. Returns the seqs in it that were waiting for redelivery."""
         self.done.add(start, stop)
@@ -171,10 +184,13 @@ class Group:
             counts.append(self.cleared)
         settings = list(self.settings.as_dict().values())
         row = [settings, self.number, self.paused, counts, self.done.flat(), self.letters.flat()]
-        if self.changed_at or self.former or self.owner:  # otherwise earlier versions can read it
+        has_worked = self.last_job or self.active
+        if self.changed_at or self.former or self.owner or has_worked:  # otherwise earlier versions can read it
             row += [self.changed_at, self.sought_at, self.seek_id, list(self.former)]
-        if self.owner:
+        if self.owner or has_worked:
             row.append(self.owner)
+        if has_worked:
+            row += [self.last_job, self.active]
         return codec.pack(row)
 
     @classmethod
@@ -183,8 +199,12 @@ class Group:
         named = settings_of(settings)
         group = cls(named, number, RangeSet.of_flat(done), Failures(), RangeSet.of_flat(letters), paused, *counts)
         if changes:
-            group.changed_at, group.sought_at, group.seek_id, former, *owner = changes
-            group.former, group.owner = tuple(former), "".join(owner)
+            group.changed_at, group.sought_at, group.seek_id, former = changes[:4]
+            group.former = tuple(former)
+        if changes[4:]:
+            group.owner = changes[4]
+        if changes[5:]:
+            group.last_job, group.active = changes[5:]
         return group
 
 
@@ -200,7 +220,10 @@ def _checksum(option: str, value: object) -> int:
 
 class Settlement(NamedTuple):
     """The messages that one entry settles for one group, whose revision is ``number``. Each of ``failures`` has a
-    seq, and the values of its `Failure`."""
+    seq, and the values of its `Failure`.
+
+    That of an exclusive group also has its ``active`` worker, and the ``last_job`` that it acknowledges, or 0.
+    """
 
     group: str
     number: int
@@ -208,12 +231,18 @@ class Settlement(NamedTuple):
     acked: int = 0
     missed: int = 0
     failures: Sequence[tuple[int, ...]] = ()
+    last_job: int = 0
+    active: str | None = None
 
 
 def encode_settlements(settlements: Iterable[Settlement]) -> bytes:
-    return codec.pack(
-        [[settlement.group, settlement.number, settlement.done.flat(), *settlement[3:]] for settlement in settlements]
-    )
+    rows = []
+    for group, number, done, acked, missed, failures, last_job, active in settlements:
+        row = [group, number, done.flat(), acked, missed, failures]
+        if active is not None:
+            row += [last_job, active]
+        rows.append(row)
+    return codec.pack(rows)
 
 
 def in_entries(settlements: Sequence[Settlement]) -> Iterator[Sequence[Settlement]]:
@@ -221,6 +250,7 @@ def in_entries(settlements: Sequence[Settlement]) -> Iterator[Sequence[Settlemen
     part, size = list[Settlement](), 0
     for settlement in settlements:
         more = len(settlement.done) + len(settlement.failures) + 4  # allow for the group's name
+        more += len(settlement.active or "") // 8
         if part and size + more > SETTLED_AT_ONCE_MAX:
             yield part
             part, size = [], 0
@@ -232,16 +262,19 @@ def in_entries(settlements: Sequence[Settlement]) -> Iterator[Sequence[Settlemen
 
 def _decode_settlements(body: bytes, last_seq: int) -> list[Settlement]:
     found = []
-    for group, number, flat, acked, missed, failures in codec.unpack(body):
+    for group, number, flat, acked, missed, failures, *exclusive in codec.unpack(body):
+        last_job, active = exclusive or (0, None)
         done = RangeSet.of_flat(flat)
-        counts = (number, acked, missed, *(count for failure in failures for count in failure))
+        counts = (number, acked, missed, last_job, *(count for failure in failures for count in failure))
         if type(group) is not str or not all(type(count) is int and count >= 0 for count in counts):
             raise ValueError(f"{group!r} has {counts}")
         if done.within(last_seq + 1, ENDLESS) or any(failure[0] > last_seq for failure in failures):
             raise ValueError(f"group {group!r} has dealt with more than {last_seq} messages")
+        if exclusive and (type(active) is not str or (last_job and last_job not in done)):
+            raise ValueError(f"group {group!r} has the worker {active!r} and the last job {last_job}")
         if not all(3 <= len(failure) <= 4 for failure in failures):
             raise ValueError("a failure has a seq, its deliveries, a time and a delay")
-        found.append(Settlement(group, number, done, acked, missed, [tuple(failure) for failure in failures]))
+        found.append(Settlement(group, number, done, acked, missed, list(map(tuple, failures)), last_job, active))
     return found
 
 
@@ -407,7 +440,9 @@ class Groups:
             done.add(start, stop)
         self._changed.update(_key(name, seq) for seq in group.failed)
         self._changed.add(name.encode())
-        moved = replace(group, done=done, failed=failed, changed_at=at.entry, sought_at=at.entry, seek_id=id)
+        moved = replace(
+            group, done=done, failed=failed, changed_at=at.entry, sought_at=at.entry, seek_id=id, last_job=0
+        )
         self.table[name] = moved
         self._note_hold(name)
         return moved
@@ -465,6 +500,9 @@ class Groups:
             if len(group.done) + len(settlement.done) > ranges_max:
                 continue
             open_failures = [failure for failure in settlement.failures if group.is_open(failure[0])]
+            if settlement.active is not None:
+                group.active = settlement.active
+                group.note_finished(settlement.last_job)
             for start, stop in settlement.done:
                 self._settle(settlement.group, group, start, stop)
             for seq, *values in open_failures:
@@ -500,6 +538,8 @@ class Groups:
         """Settles the messages of a committed transaction. ``letter`` is the seq of its dead letter, if any."""
         for name, _, seq in conditions:
             group = self.table[name]
+            if level >= STANDBY_SINCE:
+                group.note_finished(seq)
             self._settle(name, group, seq, seq + 1)
             if letter is None:
                 group.acked += 1

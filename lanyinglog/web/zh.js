@@ -179,6 +179,7 @@ export default {
   "Enable notifications": "开启通知",
   "expired": "已过期",
   "failed": "失败",
+  "is the active worker, and any others are standbys": "是活动消费者，其他消费者均为备用",
   "has failed its last ten jobs, so beside a healthy worker it gets one every 5 s": "最近十个任务均失败，因此在有正常消费者时，每 5 秒只向它分配一个任务",
   "Failures / jobs": "失败数 / 任务数",
   "failures: {0}": "失败：{0} 次",

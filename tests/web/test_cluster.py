@@ -124,6 +124,12 @@ def test_one_bad_job_of_a_batch_is_reported_and_comes_back_with_its_origin(clust
     assert output == "done\n"
 
 
+@needs_node
+def test_each_job_of_an_exclusive_group_names_the_one_before_it(cluster):
+    output, _ = start("standby.mjs", cluster.server).communicate(timeout=50)
+    assert output == "done\n"
+
+
 RIGHT_OR_ERROR_CASES = {
     "options": "every call refuses an unknown option",
     "lists": "a text is no list",

@@ -94,6 +94,7 @@ class Job:
         "lost",
         "original_seq",
         "payload",
+        "previous_seq",
         "seq",
         "timestamp",
         "topic",
@@ -118,6 +119,10 @@ class Job:
         """The message's sequence number in the log."""
         self.original_seq = original_seq or seq
         """The same as ``seq``, except that for a dead letter it is the seq of the message that failed."""
+        self.previous_seq: int | None = None
+        """In an exclusive group, the seq of the job before this one, whichever worker has had that. It is None for the
+        first job, also after a seek, and in other groups.
+        """
         self.timestamp = timestamp
         """The time that the leader gave the message, in nanoseconds since the epoch."""
         self.topic = topic

@@ -56,7 +56,7 @@ function showGroups(found, { detail, options, workers = [] } = {}) {
   $("no-letters").hidden = !found
   draw($("groups"), rows, groupRows)
   write($("about-group"), options ? t`Filters: ${options.filters.join(", ")}. Mode: ${options.mode}. Ack timeout: ${age(options.ack_timeout_s)}.` : capital(detail))
-  draw($("workers"), failingFirst(workers).slice(0, WORKERS_SHOWN), workerRows)
+  draw($("workers"), notableFirst(workers).slice(0, WORKERS_SHOWN), workerRows)
   showLetters(rows)
 }
 
@@ -78,7 +78,8 @@ function failuresCell({ recent_failures, recent_jobs, failing }) {
   return make("td", { className: failing ? "mark" : "" }, `${whole.format(recent_failures)} / ${whole.format(recent_jobs)}`)
 }
 
-const failingFirst = (workers) => [...workers.filter((worker) => worker.failing), ...workers.filter((worker) => !worker.failing)]
+const isNotable = (worker) => worker.failing || worker.active
+const notableFirst = (workers) => [...workers.filter(isNotable), ...workers.filter((worker) => !isNotable(worker))]
 
 function workerRows(worker) {
   const row = make(
@@ -90,6 +91,7 @@ function workerRows(worker) {
     failuresCell(worker),
   )
   const rows = [row, noteRow(row.cells.length, "soft", whereItRuns(worker))]
+  if (worker.active) rows.push(noteRow(row.cells.length, "", t`is the active worker, and any others are standbys`))
   if (worker.failing) rows.push(noteRow(row.cells.length, "soft mark", t`has failed its last ten jobs, so beside a healthy worker it gets one every 5 s`))
   return rows
 }

@@ -31,6 +31,11 @@ class Worker:
         self.client, self.work = client, work
         self.is_frozen = False
         self.received: list[WireMessage] = []
+        self._sending = trio.Lock()
+
+    async def _send(self, message: WireMessage, request: int) -> None:
+        async with self._sending:  # a ping may be due at the same moment
+            await self.client.send(message, request)
 
     async def listen(self) -> None:
         with trio.CancelScope() as self.scope:
@@ -39,7 +44,7 @@ class Worker:
                     while True:
                         self.received.append((await self.client.receive()).message)
                 if not self.is_frozen:
-                    await self.client.send(Ping(), 9)
+                    await self._send(Ping(), 9)
 
     def of(self, kind: type[Any]) -> list[Any]:
         return [one for one in self.received if isinstance(one, kind)]
@@ -50,11 +55,11 @@ class Worker:
         return [seq for run in runs for start, stop in run.ranges for seq in range(start, stop)]
 
     async def begin(self, *seqs: int) -> None:
-        await self.client.send(Begin(RangeSet.of_numbers(seqs)), REQUEST)
+        await self._send(Begin(RangeSet.of_numbers(seqs)), REQUEST)
 
     async def ack(self, *seqs: int) -> None:
         endings = tuple(AckRange(AckKind.ACK, seq, seq + 1) for seq in seqs)
-        await self.client.send(Settle(next(_numbers), endings), REQUEST)
+        await self._send(Settle(next(_numbers), endings), REQUEST)
 
     async def die(self) -> None:
         self.scope.cancel()

@@ -50,6 +50,11 @@ export class Job extends Message {
   _outcome: AckKind | null = null
   /** The same as `seq`, except that for a dead letter it is the seq of the message that failed. */
   readonly originalSeq: number
+  /**
+   * In an exclusive group, the seq of the job before this one, whichever worker has had that. It is null for the first
+   * job, also after a seek, and in other groups.
+   */
+  previousSeq: number | null = null
 
   /** @internal */
   constructor(

@@ -486,7 +486,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         }
         if (servers.route) this._logs.main.seen._hasForeignJob = true
         if (header.max_deliver != null) this._inflight._prefetched._maxDeliver = header.max_deliver as number
-        this._inflight.delivered(clock, runs, time)
+        this._inflight.delivered(clock, runs, time, header.previous as number | undefined)
       } else if (kind === Kind.settled) this._inflight.settled(number, clock, readRanges(body), time)
       else if (kind === Kind.reclaim) {
         const released = this._inflight.reclaimed(messages, readRanges(body), this._freeSlots, !!header.everything)

@@ -39,7 +39,7 @@ export declare class InflightJobs {
     constructor(owner: JobOwner);
     joined(working: Fields, lost: Ranges, askedAt: number, now: number): void;
     private _sampleClock;
-    delivered(clock: number, runs: DeliveredRun[], now: number): void;
+    delivered(clock: number, runs: DeliveredRun[], now: number, previous?: number | null): void;
     settled(number: number, clock: number, lost: Ranges, now: number): void;
     lose(lost: Ranges): void;
     /** Starts the next job and returns it, or returns null if none may begin now. */

@@ -27,6 +27,11 @@ export declare class Job extends Message {
     guarded: boolean;
     /** The same as `seq`, except that for a dead letter it is the seq of the message that failed. */
     readonly originalSeq: number;
+    /**
+     * In an exclusive group, the seq of the job before this one, whichever worker has had that. It is null for the first
+     * job, also after a seek, and in other groups.
+     */
+    previousSeq: number | null;
     /** The timestamp of the message `originalSeq`. It is null for a dead letter that has no `dead-time`. */
     get originalTimestamp(): bigint | null;
     /** Acknowledges the job. Inside a transaction this does nothing: the commit acknowledges it. */
