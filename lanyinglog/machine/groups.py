@@ -101,7 +101,7 @@ class Group:
     owner: str = ""
     """Who created it (`format.owners`)."""
     last_job: int = 0
-    """The seq of the job that an exclusive group has finished last. It is 0 before the first, and after a seek."""
+    """The highest seq among the finished jobs of an exclusive group. It is 0 before the first, and after a seek."""
     active: str = ""
     """The id of an exclusive group's active worker, as far as a leader has recorded it (`groups.delivery.standby`)."""
     redriven: int = field(default=0, compare=False)
@@ -163,12 +163,9 @@ class Group:
         return seq in self.failed or seq not in self.done
 
     def note_finished(self, seq: int) -> None:
-        """Makes ``seq`` the `last_job` of an exclusive group. Call it before the message is settled."""
-        if self.settings.mode is not Mode.EXCLUSIVE:
-            return
-        # An ack may be applied after the transaction of a later job. Only a redriven dead letter comes out of order.
-        if seq > self.last_job or seq in self.failed:
-            self.last_job = seq
+        """Raises the `last_job` of an exclusive group to ``seq``. An ack may be applied after a later transaction."""
+        if self.settings.mode is Mode.EXCLUSIVE:
+            self.last_job = max(self.last_job, seq)
 
     def settle(self, start: int, stop: int) -> list[int]:
         """Settles ``range(start, stop)``. Returns the seqs in it that were waiting for redelivery."""

@@ -230,3 +230,19 @@ async def test_an_ack_that_is_applied_after_the_next_job_does_not_become_the_las
     late = Settlement("g", leader.group.revision, RangeSet([(1, 2)]), acked=1, last_job=1, active="w")
     leader.groups.settle(encode_settlements([late]), leader.moment)
     assert (leader.group.floor, leader.group.last_job) == (2, 2)
+
+
+async def test_a_job_whose_ack_was_lost_names_none_and_the_next_names_the_last_finished(autojump_clock):
+    """A leader may die after it has committed a transaction, and before it has committed an earlier ack."""
+    async with virtual_node() as node:
+        async with node.client.work(GROUP, TOPIC, mode="exclusive"):
+            pass
+        await node.publish([None] * 6)
+        node.elect()
+        group = node.group
+        for seq in (2, 4):
+            group.note_finished(seq)
+            group.settle(seq, seq + 1)
+        async with node.working(lambda job: 0, mode="exclusive"):
+            await node.wait_started(4)
+    assert [(job.previous_seq, job.seq) for job in node.started] == [(None, 1), (None, 3), (4, 5), (5, 6)]

@@ -9,6 +9,7 @@ happens to checkpoints or leaders.
 | confirmed acks are committed | an ack that is confirmed to a worker is in the replicated state |
 | one holder | two workers never process messages with the same ordering key at once |
 | order | a message starts only when all before it with its key are settled, or acked by the same worker |
+| previous job | in an exclusive group, no finished job lies between a job and the one that it names before it |
 | exactly once | a message has at most one result or one dead letter, and is settled with it |
 | only attempts count | a message becomes a dead letter only if a handler started it, or it was fetched over HTTP |
 | a failure counts once | a message has no more failures than deliveries, fetches, and claims of a running job |
@@ -252,7 +253,17 @@ class GroupChecker:
         for before in self._still_open(ordering_key):
             if before < seq and self.is_open(before) and (worker, worker.incarnation, before) not in self._acked:
                 self._violated("order", f"{worker.name} begins message {seq}, but {before} is not settled", *about)
+        self._check_previous(worker, job)
         self._in_progress[ordering_key][worker] = job
+
+    def _check_previous(self, worker: GroupMember, job: HeldMessage) -> None:
+        previous = getattr(job, "previous_seq", None)  # a fetched message has none
+        if previous is None:
+            return
+        for seq in range(previous + 1, job.seq):
+            if seq in self._results or seq in self._dead_letters or seq in self._confirmed:
+                detail = f"{worker.name} is told that message {job.seq} follows {previous}, but {seq} is finished"
+                self._violated("previous job", detail, ("client", worker.name))
 
     def ends(self, worker: GroupMember, job: HeldMessage) -> None:
         """``worker`` does nothing more for ``job``."""

@@ -7,6 +7,7 @@ from typing import Any
 
 from lanyinglog.client.consumer.prefetched import PrefetchedJobs
 from lanyinglog.format.decoded_run import DecodedRun
+from lanyinglog.format.groups import Mode
 from lanyinglog.format.ranges import Range
 from lanyinglog.groups import coordinator
 from lanyinglog.groups.delivery import membership, pending_acks, state
@@ -19,7 +20,7 @@ from lanyinglog.groups.delivery.ready_queue import ReadyQueue
 from lanyinglog.groups.delivery.reclaiming import Reclaiming
 from lanyinglog.groups.delivery.stretch import Single, Stretch
 from lanyinglog.machine.delayed import DelayedBatches
-from lanyinglog.machine.groups import Groups
+from lanyinglog.machine.groups import Group, Groups
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.groups import DeliveredRun
 from simulator.defects import Change, before, defect
@@ -60,6 +61,15 @@ def fires_twice() -> Sequence[Change]:
 @defect("an ack also settles the next message", caught_by=["no redelivery once settled"])
 def settles_its_neighbour() -> Sequence[Change]:
     return [(pending_acks, "_runs", lambda seqs: [(seq, seq + 2) for seq in seqs])]
+
+
+@defect("an exclusive group remembers only the first job that it has finished", caught_by=["previous job"])
+def last_job_stays() -> Sequence[Change]:
+    def note_finished(self: Group, seq: int) -> None:
+        if self.settings.mode is Mode.EXCLUSIVE:
+            self.last_job = self.last_job or seq
+
+    return [(Group, "note_finished", note_finished)]
 
 
 @defect("a new leader does not wait for workers to claim their messages", caught_by=["one holder", "order"])

@@ -120,8 +120,8 @@ class Job:
         self.original_seq = original_seq or seq
         """The same as ``seq``, except that for a dead letter it is the seq of the message that failed."""
         self.previous_seq: int | None = None
-        """In an exclusive group, the seq of the job before this one, whichever worker has had that. It is None for the
-        first job, also after a seek, and in other groups.
+        """In an exclusive group, the seq of the group's job before this one, whichever worker has had that. It is None
+        for the first job, for one that comes after later ones have finished, and in other groups.
         """
         self.timestamp = timestamp
         """The time that the leader gave the message, in nanoseconds since the epoch."""

@@ -81,6 +81,11 @@ class VirtualNode:
             await self.client.publish_batch([(TOPIC, payload, key) for key in keys[first : first + 50]])
         self.published += len(keys)
 
+    @property
+    def group(self):
+        """The replicated state of the group."""
+        return self._service.group_table[GROUP]
+
     def elect(self):
         """Begins a new term, in which the node knows only what was committed."""
         self._service.led.lasts = False

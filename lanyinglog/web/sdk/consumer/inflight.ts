@@ -87,7 +87,7 @@ export class InflightJobs {
   delivered(clock: number, runs: DeliveredRun[], now: number, previous?: number | null): void {
     const transit = { leftAt: this._offsetS + clock / 1000, arrivedAt: now }
     if (now - transit.leftAt > this._ackTimeoutS / EXTENDS_PER_TIMEOUT) this._extendedAt = -Infinity
-    this._prefetched._add(clock, runs, transit, previous ?? null)
+    this._prefetched._add(clock, runs, transit, previous ?? 0)
   }
 
   settled(number: number, clock: number, lost: Ranges, now: number): void {

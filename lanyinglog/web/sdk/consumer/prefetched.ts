@@ -35,8 +35,8 @@ export class PrefetchedJobs {
   readonly _ready: JobsBySeq = new Map()
   /** The same jobs by lane, so that a failure touches only its own. */
   private readonly _lanes = new Map<number | null, Set<Job>>()
-  /** In an exclusive group, the seq of the job before the next one that is unpacked. */
-  private _previous: number | null = null
+  /** In an exclusive group, the highest seq before the next job that is unpacked, or 0. */
+  private _previous = 0
   /** The gaps of each lane. */
   private readonly _gaps = new Map<number | null, Gaps>()
 
@@ -49,7 +49,7 @@ export class PrefetchedJobs {
   ) {}
 
   /** Adds the jobs of a delivery that the leader sent at `clock`. They follow the job `previous`. */
-  _add(clock: number, runs: DeliveredRun[], transit: Transit, previous: number | null): void {
+  _add(clock: number, runs: DeliveredRun[], transit: Transit, previous: number): void {
     this._previous = previous
     this._updateGaps((heardAt) => (clock > heardAt ? null : heardAt))
     for (const run of runs)
@@ -60,7 +60,7 @@ export class PrefetchedJobs {
     const seq = run.seqs[index]
     const lane = this._laneOf(message.key)
     const previous = this._previous
-    if (this._mode === "exclusive") this._previous = seq
+    if (this._mode === "exclusive") this._previous = Math.max(previous, seq)
     this._removeReady(this._ready.get(seq)) // a redelivery replaces the older job for the same message
     if (run.deliveries > 1 && this._begun.has(seq)) this._begun.get(seq)!.lost = true
     const gaps = this._gaps.get(lane)
@@ -70,7 +70,7 @@ export class PrefetchedJobs {
     const successors = run.deliveries > 1 && lane !== null ? [...(this._lanes.get(lane) ?? [])] : []
     const job = new Job(this._owner, message, seq, timestamp, run.deliveries, lane, transit)
     job.log = this._log
-    job.previousSeq = previous
+    if (previous && previous < seq) job.previousSeq = previous
     job._failures = run.failures[index] ?? 0
     job._maxDeliver = this._maxDeliver
     this._addReady(job)

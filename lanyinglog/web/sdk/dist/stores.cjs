@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e811c8d7ecc7b8e7 */
+/* lanyinglog, Apache-2.0, sources b7792e489fbe5b5b */
 
 "use strict";
 var __defProp = Object.defineProperty;

@@ -28,8 +28,8 @@ export declare class Job extends Message {
     /** The same as `seq`, except that for a dead letter it is the seq of the message that failed. */
     readonly originalSeq: number;
     /**
-     * In an exclusive group, the seq of the job before this one, whichever worker has had that. It is null for the first
-     * job, also after a seek, and in other groups.
+     * In an exclusive group, the seq of the group's job before this one, whichever worker has had that. It is null for
+     * the first job, for one that comes after later ones have finished, and in other groups.
      */
     previousSeq: number | null;
     /** The timestamp of the message `originalSeq`. It is null for a dead letter that has no `dead-time`. */

@@ -22,14 +22,14 @@ export declare class PrefetchedJobs {
     readonly _ready: JobsBySeq;
     /** The same jobs by lane, so that a failure touches only its own. */
     private readonly _lanes;
-    /** In an exclusive group, the seq of the job before the next one that is unpacked. */
+    /** In an exclusive group, the highest seq before the next job that is unpacked, or 0. */
     private _previous;
     /** The gaps of each lane. */
     private readonly _gaps;
     /** Starts without jobs. `InflightJobs` keeps `_begun`, the running jobs, and `_busy`, their lanes, up to date. */
     constructor(_owner: JobOwner, _outcomes: Outcomes, _begun: JobsBySeq, _busy: Set<number | null>);
     /** Adds the jobs of a delivery that the leader sent at `clock`. They follow the job `previous`. */
-    _add(clock: number, runs: DeliveredRun[], transit: Transit, previous: number | null): void;
+    _add(clock: number, runs: DeliveredRun[], transit: Transit, previous: number): void;
     private _unpack;
     /** Appends `job`, or moves it to the end. */
     private _addReady;
