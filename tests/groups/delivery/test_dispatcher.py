@@ -511,7 +511,6 @@ def test_many_failures_among_unread_messages_are_not_read_over_and_over() -> Non
 def test_a_leader_whose_clock_was_weeks_ahead_delays_no_retry_by_weeks(is_replaced: bool, is_brief: bool) -> None:
     """Found by the fault suite: a message that had failed meanwhile, and all behind it, would have waited for weeks."""
     sim = GroupSimulation(Mode.EXCLUSIVE, 1, max_deliver=0)
-    sim.lose_the_connection(0, True)
     sim.publish("orders", [None])
     sim.take(0)
     true_time, sim.skew_ns = sim.wall_ns, 10**15

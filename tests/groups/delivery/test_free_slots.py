@@ -55,7 +55,7 @@ def test_a_busy_worker_is_asked_for_all_but_its_running_job(mode, asked):
     assert asked_for(leader) == []
     add_worker(leader, 8)
     assert asked_for(leader) == asked
-    assert slots_of(leader.dispatcher, fetched=0) == (1, 8)
+    assert slots_of(leader.dispatcher, fetched=0) == (1, 0 if mode is Mode.EXCLUSIVE else 8)  # a standby has none
 
 
 @UNORDERED_AND_KEYED

@@ -24,6 +24,7 @@ class Worker:
         self._name = name
         self.jobs = InflightJobs(None)
         self.join()
+        leader.activate(self.member)
         leader.dispatcher.tick(0, 0)
         leader.read()
         self.jobs.delivered(Deliver(0, tuple(leader.dispatcher.assignment.take(self.member, 0))), 0)

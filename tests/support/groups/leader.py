@@ -52,6 +52,14 @@ class Leader:
         self.member, _ = self.dispatcher.membership.join("w", self.credit, 1 << 30, RangeSet(), self.last_seq, 0)
         self.dispatcher.tick(0, self.wall_ns)
 
+    def activate(self, member):
+        """Lets ``member`` take over an exclusive group, as if the active worker had been silent."""
+        state = self.dispatcher.state
+        if state.is_exclusive:
+            state.active = member.id
+            for other in state.members.values():
+                other.set_standby(other is not member)
+
     def wait_an_hour(self):
         self.wall_ns += HOUR_NS
         self.dispatcher.tick(0, self.wall_ns)
@@ -68,6 +76,7 @@ class Leader:
 
     def deliver(self):
         """Gives the worker all that it may have, and returns the seqs."""
+        self.activate(self.member)
         while self.read() or self.dispatcher.assignment.take(self.member, 0):
             pass
         return sorted(self.member.held)
