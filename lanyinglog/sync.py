@@ -5,14 +5,17 @@ from __future__ import annotations
 from lanyinglog.client.blocking import (
     BatchBuilder,
     Client,
+    Jobs,
     Pending,
     Presence,
     Publisher,
     Subscription,
     Table,
+    Transaction,
     Watch,
     connect,
 )
+from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.handlers import current_blocking_worker as current_worker
 from lanyinglog.client.live_presence import PresenceChange
 from lanyinglog.client.producer.acks import Ack, Acks
@@ -24,6 +27,8 @@ __all__ = [
     "Acks",
     "BatchBuilder",
     "Client",
+    "Job",
+    "Jobs",
     "Message",
     "Pending",
     "Presence",
@@ -32,6 +37,7 @@ __all__ = [
     "Row",
     "Subscription",
     "Table",
+    "Transaction",
     "Watch",
     "connect",
     "current_worker",

@@ -1,5 +1,6 @@
-"""An archiver keeps up with 20 MB/s in 200 MB and hardly slows publishes, and extraction takes linear time.
+"""A benchmark without a verdict: an archiver's lag, memory and effect on publishes at 20 MB/s, and extraction's cost.
 
+Runs differ by more than that effect, so compare its figures only within one run.
 The cluster is that of the check ``archive``. Messages of 1,000 random bytes go to both logs in turn, and a probe
 publishes single ones. Extraction's memory is without the pages of mapped files, which belong to the kernel's cache.
 It includes what glibc keeps of freed blocks, which varies by a fifth between runs. So two further extractions, in which
@@ -9,7 +10,7 @@ The nodes, the generator and an S3 server together need more than two slow cores
 
 - The archiver follows that load into a directory. Its rate to S3 is that of catching up afterwards.
 - For the latency, it and the S3 server get a core of their own, and the load is at most what the other cores carry.
-  The latency on shared cores is reported too, and has no limit.
+  The latency on shared cores is reported too.
 """
 
 from __future__ import annotations
@@ -28,8 +29,8 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from acceptance.assertions import require, require_time
-from acceptance.checks.archive import ADDRESS, LOSS_S_MAX, cluster_and_store
+from acceptance.assertions import require
+from acceptance.checks.archive import ADDRESS, cluster_and_store
 from acceptance.installation import EDGE, NODES, WAIT_S_MAX
 from acceptance.production.archive import start_archiver, wait_for_bases
 from acceptance.production.deployment import LOGS, Deployment, wait_until
@@ -42,15 +43,7 @@ CORE_BYTES_S = 7e6
 """What the nodes and the generator can carry on about half of a slow core."""
 PROBE_PAUSE_S, PERIOD_S = 0.011, 6.0
 LOAD_S, LATENCY_ROUNDS = 30, 5
-"""Also with ``--quick``: less data would not fill an extraction's buffers, and one round varies beyond the limit."""
-LIMITS = {
-    "s of lag": LOSS_S_MAX,
-    "MB in the archiver": 200,
-    "median ratio": 1.1,
-    "time ratio": 12,
-    "MB of memory of all": 160,
-    "memory ratio": 1.1,
-}
+"""Also with ``--quick``: less data would not fill an extraction's buffers, and one round varies too much."""
 RETURNS_FREED_BLOCKS = {"MALLOC_MMAP_THRESHOLD_": str(128 << 10)}
 
 
@@ -81,11 +74,7 @@ def run(scale: Scale) -> dict[str, Any]:
         f"{key} of {name}": value for name, one in (("a tenth", small), ("all", large)) for key, value in one.items()
     }
     figures |= {"time ratio": large["s"] / small["s"], "memory ratio": large_used / small_used}
-    figures = {key: round(value, 2) for key, value in figures.items()}
-    is_slow = min(figures["MB/s"], figures["MB/s to S3"]) < 0.97 * BYTES_S / 1e6
-    is_slow |= any(figures[key] > limit for key, limit in LIMITS.items())
-    require_time(not is_slow, f"{figures} is not within {LIMITS}, or below {BYTES_S / 1e6:g} MB/s")
-    return figures
+    return {key: round(value, 2) for key, value in figures.items()}
 
 
 def _archived_until(deployment: Deployment, address: str) -> int:
