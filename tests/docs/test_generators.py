@@ -47,6 +47,8 @@ def test_commands_have_their_visible_options_variables_and_output():
     assert {*COMMANDS, "provider add apns"} <= set(shown)
     assert "`LANYINGLOG_MAX_AGE`" in shown["log set"]
     assert "`--max-age " in shown["log create"] and "LANYINGLOG_MAX_AGE" not in shown["log create"]
+    assert "[--server]" in shown["log set"] and "LANYINGLOG_SERVER" not in shown["log set"]
+    assert "`LANYINGLOG_SERVER`" in shown["Commands and options"]
     assert "--lock-dir" not in shown["edge"]
     assert "(../edges.md)" in shown["edge"]
     assert {name for name, text in shown.items() if "**JSON output:**" in text} == set(JSON_OUTPUT)
