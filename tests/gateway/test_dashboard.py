@@ -144,6 +144,20 @@ async def test_dead_letters_behind_the_first_page_of_groups_are_seen(monkeypatch
 
 
 @pytest.mark.trio
+async def test_every_listed_group_with_dead_letters_has_their_seqs(monkeypatch: pytest.MonkeyPatch) -> None:
+    rows = [{"group": f"g{number}", "behind": 0, "letters": 1} for number in range(overview.GROUPS_LISTED)]
+
+    async def ask(servers: object, link: object, operation_name: str, group: str = "") -> dict[str, object]:
+        if operation_name == "group_info":
+            return {"letter_seqs": [7, 1], "behind": 0}
+        return {"rows": rows, "more": False}
+
+    monkeypatch.setattr(overview, "_ask", ask)
+    document = await overview._groups(cast(Any, None), cast(Any, None))
+    assert [row.get("letter_seqs") for row in document["rows"]] == [[7]] * overview.GROUPS_LISTED
+
+
+@pytest.mark.trio
 @pytest.mark.parametrize("part", ["all_findings", "_nodes", "breakdown", "check_run"])
 async def test_a_part_that_fails_is_named_and_the_others_stay(monkeypatch: pytest.MonkeyPatch, part: str) -> None:
     service = MemoryLogService()

@@ -71,7 +71,7 @@ SAMPLE_BYTES = 1 << 20
 TOPICS_LISTED = 20
 GROUPS_LISTED = 30
 GROUPS_DETAILED = 8
-"""How many of them have an age and dead letters, which take one more request each."""
+"""How many of them have details without having dead letters. Details take one more request for each group."""
 PUSHER_BACKLOG_MIN = 1_000
 """A group of the pusher is listed from this backlog on. A smaller one comes and goes between two polls."""
 _EVERY_TOPIC = (">", *(f"{token}.>" for token in NAMED_ONLY))
@@ -334,8 +334,8 @@ def _attention(group: GroupRow) -> tuple[bool, bool, int, int, bool]:
 
 
 async def _groups(servers: Servers, link: Multiplexer) -> GroupListing:
-    """Lists the groups, those that may need attention first. The first ones also get the age of their oldest waiting
-    message and the seqs of their dead letters.
+    """Lists the groups, those that may need attention first. The first ones, and those with dead letters, also get
+    the age of their oldest waiting message and the seqs of their newest dead letters, as long as there is time.
     """
     page = await _ask(servers, link, "groups")
     rows: list[GroupRow] = list(page["rows"])
@@ -345,8 +345,8 @@ async def _groups(servers: Servers, link: Multiplexer) -> GroupListing:
             rows += page["rows"]
     rows.sort(key=_attention)
     with trio.move_on_after(DETAILS_S), suppress(LanyingError):  # a group may have been removed meanwhile
-        for row in rows[:GROUPS_DETAILED]:
-            if row["behind"] or row["letters"]:
+        for place, row in enumerate(rows[:GROUPS_LISTED]):
+            if row["letters"] or (row["behind"] and place < GROUPS_DETAILED):
                 more = await _ask(servers, link, "group_info", group=row["group"])
                 seqs = chain.from_iterable(range(*span) for span in RangeSet.of_flat(more["letter_seqs"]))
                 row |= {"oldest_s": more.get("oldest_s"), "letter_seqs": list(deque(seqs, DEAD_LETTERS_LISTED))}
