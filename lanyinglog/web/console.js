@@ -1,6 +1,8 @@
 // The console: it sends and controls broadcasts, and looks up users, through the public HTTP API. The node checks the
 // rights of each request. All external input becomes text, never markup.
-import { broadcastState, isTranslated, locale, reasonOf, stateName, t } from "./language.js"
+// Its address names a section, and may have the `search` of broadcasts, and the `user` and `notification` of a look-up.
+import { fill, go, hasToken, readAddress, replaceAddress, takeToken } from "./address.js"
+import { broadcastState, capOf, isTranslated, locale, reasonOf, stateName, t } from "./language.js"
 
 const TIMEOUT_MS = 40_000 // longer than the 30 s that a node waits for a leader, so that its own reason arrives
 const POLL_MS = 2000
@@ -22,7 +24,8 @@ const number = (count) => count.toLocaleString(locale)
 const usersOf = (count) => (count === 1 ? t`1 user` : t`${number(count)} users`)
 const devicesOf = (count) => (count === 1 ? t`1 device` : t`${number(count)} devices`)
 const timeOf = (seconds, dateStyle = "medium", timeStyle = "short") => new Date(1000 * seconds).toLocaleString(locale, { dateStyle, timeStyle })
-const sleep = (ms) => new Promise((go) => setTimeout(go, ms))
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
+const [COMMA, SEMICOLON] = [t`, `, t`; `]
 
 function make(tag, properties, ...children) {
   const element = Object.assign(document.createElement(tag), properties)
@@ -107,13 +110,14 @@ async function request(path, body, more = {}) {
 
 const MAY_BE_SENT = t`It may have been sent. Try again without changing it, and it is not sent twice.`
 const EARLIER_MAY_BE_SENT = t`An earlier attempt may have been sent: check that before you change it.`
+const unansweredKeys = (path) => `unanswered keys ${path}` // their name in the storage
 
 /**
  * Posts `body` under an idempotency key of its own. That is kept, also over a reload, until a reply says that a body is
  * stored. So the node takes the same body for a repetition until then, and for a new one afterwards.
  */
 async function postOnce(path, body) {
-  const name = `unanswered keys ${path}`
+  const name = unansweredKeys(path)
   const isRetry = name in storage
   const keys = JSON.parse(storage[name] ?? "{}")
   const key = (keys[JSON.stringify(body)] ??= crypto.getRandomValues(new Uint32Array(4)).join("-"))
@@ -153,16 +157,27 @@ async function signIn(token = storage.token) {
   $("sign-in").hidden = true
   $("sign-in").reset()
   $("test").elements.user.value ||= rights.user ?? ""
-  showBroadcasts()
+  showAddress()
   loadChoices().then(() => say($("about-choices"), ""), (error) => say($("about-choices"), new Error(t`The lists to choose from are incomplete. ${error.message}`)))
 }
 
-/** Returns the token in the URL fragment, which browsers never send, and removes it from the address. */
-function takeTokenFromUrl() {
-  const token = new URLSearchParams(location.hash.slice(1)).get("token") ?? undefined
-  if (token) history.replaceState(null, "", location.pathname) // so that nobody copies it with the address
-  return token
+// ------------------------------------------------------------------------------------------------------ the address
+/** Shows the search and the user that the address has, and scrolls to its section. */
+async function showAddress() {
+  const address = location.hash
+  const { view, values } = readAddress()
+  const section = [...$("console").children].find((section) => section.id === view)
+  $("search").value = values.search ?? ""
+  fill($("lookup"), values)
+  if (!section?.contains(document.activeElement)) section?.focus({ preventScroll: true })
+  section?.scrollIntoView()
+  await Promise.all([showBroadcasts(), lookUp(values)])
+  // Until the lists have come, the page may be too short to scroll that far.
+  if (location.hash === address && section?.contains(document.activeElement)) section.scrollIntoView()
 }
+
+/** Returns the values of the address with `changes`. All sections are on one page, so each keeps those of the others. */
+const valuesWith = (changes) => ({ ...readAddress().values, ...changes })
 
 // -------------------------------------------------------------------------------------------------------- the draft
 let templates = new Map()
@@ -170,15 +185,15 @@ let categories = new Map()
 const NO_CATEGORY = "*" // which is no category's name
 
 async function loadChoices() {
-  const load = async (kind, select, ...first) => {
+  const load = async (kind, select) => {
     const found = new Map((await request(`push/${kind}`))[kind].map((item) => [item.name, item]))
     const chosen = select.value
-    select.replaceChildren(...first, ...[...found.keys()].map((name) => new Option(name, name)))
+    select.replaceChildren(...select.querySelectorAll(".fixed"), ...[...found.keys()].map((name) => new Option(name, name)))
     for (const option of select.options) option.selected = option.value === chosen
     return found
   }
-  templates = await load("templates", fields.template, new Option(t`None: write the text here`, ""))
-  categories = await load("categories", fields.category, new Option(t`Choose a category`, ""), new Option(t`None: consent is not checked`, NO_CATEGORY))
+  templates = await load("templates", fields.template)
+  categories = await load("categories", fields.category)
   fields.category.required = categories.size > 0
   showArguments()
   showDraft()
@@ -238,7 +253,13 @@ function content() {
 const chosenAudience = () => (fields.to.value === "all" ? ALL : fields.audience.value.trim())
 
 function keepDraft() {
-  storage.draft = JSON.stringify({ audience: chosenAudience(), when: fields.when.value, at: fields.at.value, ...content() })
+  storage.draft = JSON.stringify({ audience: chosenAudience(), when: fields.when.value, at: fields.at.value, ...content(), category: fields.category.value })
+}
+
+/** Clears the draft's status, except for the doubt whether a broadcast whose reply was lost has gone out. */
+function clearDraftStatus() {
+  const isInDoubt = unansweredKeys("push/broadcasts") in storage
+  say($("about-draft"), isInDoubt ? new Error(MAY_BE_SENT) : "")
 }
 
 /** Fills the form from a draft such as `keepDraft` saves. */
@@ -271,8 +292,8 @@ function slipsOf({ title, body, url, args = {}, actions = [] }) {
 function rulesOf(name) {
   if (!categories.has(name)) return name && name !== NO_CATEGORY ? t`it was never set, so it needs no consent, and only users' own quiet hours hold it` : t`consent is not checked, there is no cap, and only users' own quiet hours hold it`
   const { cap, quiet, zone, opt_in, ignore_quiet } = categories.get(name)
-  const rules = [cap && t`at most ${cap}`, quiet && t`quiet from ${quiet[0]} to ${quiet[1]} in the user's zone, or else ${zone}`, ignore_quiet && t`also in users' own quiet hours`, opt_in && t`only with consent`]
-  return rules.filter(Boolean).join("; ") || t`no cap, and only users' own quiet hours`
+  const rules = [cap && t`at most ${capOf(cap)}`, quiet && t`quiet from ${quiet[0]} to ${quiet[1]} in the user's zone, or else ${zone}`, ignore_quiet && t`also in users' own quiet hours`, opt_in && t`only with consent`]
+  return rules.filter(Boolean).join(SEMICOLON) || t`no cap, and only users' own quiet hours`
 }
 
 /** Any warnings, and a card for each language in which users get `notification`. */
@@ -314,6 +335,10 @@ function showDraft() {
   for (const row of $("buttons").children) {
     const [title, id] = row.elements
     title.required = id.required = row.classList.toggle("used", Boolean(actionOf(row)))
+  }
+  // `content` trims these, and `required` would accept spaces.
+  for (const input of [fields.audience, fields.title, ...$("buttons").querySelectorAll("input")]) {
+    input.setCustomValidity(input.required && /^\s+$/.test(input.value) ? t`Enter more than spaces.` : "")
   }
   say($("rules"), fields.category.validity.valueMissing ? "" : t`Rules: ${rulesOf(fields.category.value)}.`)
   showPreviewSoon()
@@ -381,13 +406,14 @@ async function review() {
   say($("about-draft"), t`Counting the users`)
   const counted = request(`push/audiences/${encodeURIComponent(audience)}?most=${COUNTED}`)
   const [size, cards, warning] = await Promise.all([counted, cardsOf(broadcast), obstacles()])
-  say($("about-draft"), "")
-  const providers = broadcast.providers?.join(", ") ?? t`all providers`
+  clearDraftStatus()
+  const [providers, ttl] = [broadcast.providers?.join(COMMA), fields.ttl.selectedOptions[0].text]
+  const category = broadcast.category ?? t`none`
   const particulars = facts([
     [t`To`, audienceName(audience)],
     [t`When`, at ? `${timeOf(at, "full", "long")} (${zone})` : t`now`], // the offset tells apart an hour that comes twice
-    [t`Category`, `${broadcast.category ?? t`none`}: ${rulesOf(broadcast.category)}`],
-    [t`Devices`, t`those of ${providers}, within ${fields.ttl.selectedOptions[0].text}`],
+    [t`Category`, t`${category}: ${rulesOf(broadcast.category)}`],
+    [t`Devices`, providers ? t`those of ${providers}, within ${ttl}` : t`those of all providers, within ${ttl}`],
     ...[[t`Badge`, broadcast.badge], [t`Sound`, broadcast.sound]].filter(([, value]) => value),
   ])
   confirmThen(at ? t`Schedule for ${sizeOf(size)}?` : t`Send to ${sizeOf(size)}?`, [make("p", { className: "error" }, warning), particulars, ...cards], at ? t`Schedule` : t`Send now`, () => send(broadcast))
@@ -399,12 +425,13 @@ async function send(broadcast) {
     throw error
   })
   const [{ id }, warnings] = [reply, warningsOf(reply)]
-  const outcome = broadcast.at ? t`Broadcast ${id} is scheduled. Its progress is under Broadcasts.` : t`Broadcast ${id} is accepted. Its progress is under Broadcasts.`
+  const outcome = t`Broadcast ${id} is accepted. Its progress is under Broadcasts.`
   say($("about-draft"), warnings.length ? new Error([outcome, ...warnings].join(" ")) : outcome)
   lastSent = id
   delete storage.draft
   $("draft").reset()
   $("search").value = ""
+  replaceAddress("write", valuesWith({ search: "" }))
   lastTest = null
   say($("about-test"), "")
   showArguments()
@@ -469,7 +496,7 @@ async function contentOf(id) {
   const fits = Object.keys(content[0]).every((name) => [...PLAIN_FIELDS, "args", "actions", "providers"].includes(name))
   if (!fits || content.length > 1 || best_time || top || typeof content[0].badge === "number") return parts
   const copy = async () => {
-    fillDraft({ audience, when: at ? "later" : "now", ...content[0] })
+    fillDraft({ audience, when: at ? "later" : "now", category: NO_CATEGORY, ...content[0] })
     keepDraft()
     say($("about-draft"), t`This is a copy of broadcast ${id}, which stays as it is unless you cancel it.`)
     fields.when.focus()
@@ -503,9 +530,9 @@ function resultsOf(broadcast) {
   const counts = ["delivered", "failed", "expired"].filter((name) => broadcast[name]).map((name) => `${number(broadcast[name])} ${stateName(name)}`)
   const reasons = Object.entries(broadcast.skipped_by ?? { other: broadcast.skipped }).map(([code, count]) => `${SKIPPED[code] ?? code} ${number(count)}`)
   return [
-    [users, t`sent to ${devicesOf(broadcast.sent)}`, ...counts, t`${number(broadcast.opened)} opened (${share} of the users)`].join(", "),
+    [users, t`sent to ${devicesOf(broadcast.sent)}`, ...counts, t`${number(broadcast.opened)} opened (${share} of the users)`].join(COMMA),
     broadcast.waiting && t`${number(broadcast.waiting)} waiting for the end of quiet hours, for a provider or for a retry. Do not send it again.`,
-    broadcast.skipped && t`${number(broadcast.skipped)} skipped: ${reasons.join(", ")}`,
+    broadcast.skipped && t`${number(broadcast.skipped)} skipped: ${reasons.join(COMMA)}`,
   ].filter(Boolean)
 }
 
@@ -513,7 +540,7 @@ function broadcastRow(first) {
   const [state, counts, failure] = [make("div", {}), make("p", { className: "words" }), make("p", { role: "alert" })]
   const progress = make("progress", { ariaLabel: t`Users reached` })
   const [pause, cancel] = [make("button", { type: "button" }), make("button", { type: "button", ariaLabel: `${t`Cancel`}: ${titleOf(first)}` }, t`Cancel`)]
-  const about = make("p", {}, t`To`, " ", make("bdi", {}, audienceName(first.audience)), `, ${timeOf(first.created)}, id `, make("code", {}, first.id))
+  const about = make("p", {}, t`To `, make("bdi", {}, audienceName(first.audience)), COMMA, timeOf(first.created), t`, id `, make("code", {}, first.id))
   const item = make("li", {}, words(titleOf(first), "title"), about, folded(t`What it says`, () => contentOf(first.id)), state, progress, counts, pause, cancel, failure)
   const change = async (verb) => {
     update(await request(`push/broadcasts/${first.id}/${verb}`, {}))
@@ -527,7 +554,7 @@ function broadcastRow(first) {
   function update(broadcast) {
     const until = broadcast.waits_until && timeOf(broadcast.waits_until)
     const waiting = broadcast.state === "scheduled" ? t`scheduled for ${until}` : t`${stateName(broadcast.state)} until ${until}`
-    const plan = broadcast.at > Date.now() / 1000 && ["paused", "queued"].includes(broadcast.state) ? `; ${t`scheduled for ${timeOf(broadcast.at)}`}` : ""
+    const plan = broadcast.at > Date.now() / 1000 && ["paused", "queued"].includes(broadcast.state) ? SEMICOLON + t`scheduled for ${timeOf(broadcast.at)}` : ""
     say(state, (broadcast.state === "queued" ? t`queued: waiting for a pusher` : until ? waiting : broadcastState(broadcast)) + plan)
     Object.assign(progress, { hidden: !broadcast.members || broadcast.state === "done" || broadcast.state === "cancelled", max: broadcast.selected || 1, value: broadcast.released })
     say(counts, resultsOf(broadcast).join("\n"))
@@ -538,6 +565,8 @@ function broadcastRow(first) {
     pause.onclick = () => attempt(item, failure, () => change(verb))
     cancel.hidden = broadcast.state === "cancelled"
     pause.hidden = cancel.hidden || broadcast.state === "done"
+    // The form may still say that this broadcast is accepted, or that it stays as it is.
+    if (broadcast.state === "cancelled" && $("about-draft").textContent.includes(broadcast.id)) clearDraftStatus()
   }
   return { item, update, isOpen: () => !pause.hidden || hasWaiting }
 }
@@ -550,7 +579,7 @@ async function describeUser(user, id) {
   const aboutDevices = t`${devicesOf(devices.length)}, ${devices.filter((device) => device.suspended).length} of them suspended`
   return [
     ...(why ? [make("h3", {}, t`Notification ${id}`), ...explanationOf(why)] : []),
-    make("h3", {}, t`Devices of`, " ", make("bdi", {}, user)),
+    make("h3", {}, t`Devices of `, make("bdi", {}, user)),
     devices.length > DEVICES_SHOWN ? make("details", {}, make("summary", {}, aboutDevices), deviceList) : deviceList,
     make("h3", {}, t`Preferences`),
     preferenceFacts(preferences),
@@ -561,17 +590,24 @@ async function describeUser(user, id) {
 }
 
 const showUser = newestOnly(
-  describeUser,
+  async (user, id) => (user ? describeUser(user, id) : []),
   (parts) => {
     $("user").replaceChildren(...parts)
-    say($("about-user"), t`Times are in ${zone}.`)
+    say($("about-user"), parts.length ? t`Times are in ${zone}.` : "")
   },
   (error) => say($("about-user"), error),
 )
 
+/** Shows `user`, or nobody if there is none. */
+function lookUp({ user, notification }) {
+  $("user").replaceChildren() // or one user's data could be taken for another's
+  if (user) say($("about-user"), t`Looking up`)
+  return showUser(user, notification)
+}
+
 function deviceItem({ id, provider, language, registered, seen, suspended }) {
-  const about = make("p", {}, t`Registered ${timeOf(registered)}, last seen ${timeOf(seen)}`, ", id ", make("code", {}, id))
-  return make("li", {}, words(language ? `${provider}, ${language}` : provider), about, suspended ? make("p", { className: "error" }, t`Suspended: ${suspended}`) : "")
+  const about = make("p", {}, t`Registered ${timeOf(registered)}, last seen ${timeOf(seen)}`, t`, id `, make("code", {}, id))
+  return make("li", {}, words(language ? provider + COMMA + language : provider), about, suspended ? make("p", { className: "error" }, t`Suspended: ${suspended}`) : "")
 }
 
 function preferenceFacts({ language, zone, quiet, off, consent, personalise }) {
@@ -580,25 +616,27 @@ function preferenceFacts({ language, zone, quiet, off, consent, personalise }) {
     [t`Language`, language ?? t`that of each device`],
     [t`Time zone`, zone ?? t`not known`],
     [t`Quiet hours`, quiet ? t`${quiet[0]} to ${quiet[1]}` : t`those of each category`],
-    [t`Switched off`, off.join(", ") || t`no category`],
-    [t`Consent`, consents.join(", ") || t`none recorded`],
+    [t`Switched off`, off.join(COMMA) || t`no category`],
+    [t`Consent`, consents.join(COMMA) || t`none recorded`],
     [t`Personalised`, personalise ? t`yes` : t`no`],
   ])
 }
 
 function inboxItem(user, { id, title, body, url, created, read, broadcast, category }) {
-  const about = make("p", {}, [timeOf(created), read ? t`read` : t`unread`, broadcast && t`broadcast`, category].filter(Boolean).join(", "), ", id ", make("code", {}, id))
+  const about = make("p", {}, [timeOf(created), read ? t`read` : t`unread`, broadcast && t`broadcast`, category].filter(Boolean).join(COMMA), t`, id `, make("code", {}, id))
   const details = folded(t`Why: what became of it`, () => explain({ user, id }).then(explanationOf))
   if (title === undefined) return make("li", {}, make("p", {}, t`A personal notification. Only administrators see its text.`), about, details)
   return make("li", {}, words(title, "title"), words(body), url ? linkTo(url) : "", about, details)
 }
 
 /** Returns the item for a notification that is not in the inbox. Its text is not kept, only what was decided. */
-const missingItem = (why) => make("li", {}, explanationOf(why)[0], make("p", {}, `${timeOf(why.created)}, id `, make("code", {}, why.id)))
+const missingItem = (why) => make("li", {}, explanationOf(why)[0], make("p", {}, timeOf(why.created), t`, id `, make("code", {}, why.id)))
 
 function stepOf({ status, provider, reason, coded }, isBroadcast) {
-  const name = isBroadcast && status === "queued" ? t`passed on to be sent` : stateName(status)
-  return [name, provider && `(${provider})`, reason && reasonOf(coded)].filter(Boolean).join(" ")
+  let text = isBroadcast && status === "queued" ? t`passed on to be sent` : stateName(status)
+  if (provider) text = t`${text} (${provider})`
+  if (reason) text = t`${text} ${reasonOf(coded)}`
+  return text
 }
 
 /**
@@ -608,7 +646,7 @@ function stepOf({ status, provider, reason, coded }, isBroadcast) {
 function summaryOf({ summary, steps, broadcast, coded_waits_for }) {
   if (!isTranslated) return summary
   const current = steps.filter((step) => step === steps.at(-1) || !["waiting", "held", "queued"].includes(step.status))
-  return [...new Set(current.map((step) => stepOf(step, broadcast))), ...coded_waits_for.map(reasonOf)].join("; ") || t`no record`
+  return [...new Set(current.map((step) => stepOf(step, broadcast))), ...coded_waits_for.map(reasonOf)].join(SEMICOLON) || t`no record`
 }
 
 function explanationOf(why) {
@@ -623,22 +661,24 @@ for (let count = 0; count < BUTTONS_MAX; count++) $("buttons").append($("button"
 $("more").ontoggle = () => $("more").open && loadProviders().catch((error) => say($("about-providers"), error))
 $("more").addEventListener("invalid", () => ($("more").open = true), { capture: true }) // or the browser can't show what is wrong
 $("draft").addEventListener("input", () => {
-  // What it says is about an earlier draft. Only the doubt whether that one went out still matters.
-  if (![MAY_BE_SENT, EARLIER_MAY_BE_SENT].some((doubt) => $("about-draft").textContent.includes(doubt))) say($("about-draft"), "")
+  clearDraftStatus() // it is about an earlier draft
   keepDraft()
   showDraft()
 })
 fields.template.addEventListener("change", () => showArguments())
 fields.image.addEventListener("blur", showPreviewSoon)
 $("search").addEventListener("input", afterTyping(showBroadcasts))
+$("search").addEventListener("input", () => replaceAddress("sent", valuesWith({ search: $("search").value })))
+for (const link of $("sections").children) {
+  link.onclick = (event) => {
+    event.preventDefault()
+    go(link.dataset.section, readAddress().values)
+  }
+}
 onSubmit($("sign-in"), ({ token }) => signIn(token.value.trim()))
 onSubmit($("draft"), () => attempt($("review"), $("about-draft"), review))
 onSubmit($("test"), (given) => attempt($("test"), $("about-test"), () => sendTest(given)))
-onSubmit($("lookup"), ({ user, notification }) => {
-  $("user").replaceChildren() // or one user's data could be taken for another's
-  say($("about-user"), t`Looking up`)
-  showUser(user.value.trim(), notification.value.trim())
-})
+onSubmit($("lookup"), ({ user, notification }) => go("support", valuesWith({ user: user.value.trim(), notification: notification.value.trim() })))
 $("back").onclick = () => $("dialog").ariaBusy !== "true" && $("dialog").close()
 $("dialog").oncancel = () => $("dialog").ariaBusy !== "true" // closing it would not stop the request
 $("sign-out").onclick = () => {
@@ -652,11 +692,15 @@ addEventListener("click", (event) => {
   event.preventDefault()
   event.stopPropagation()
 }, { capture: true })
-addEventListener("hashchange", () => location.hash.startsWith("#token=") && signIn(takeTokenFromUrl()))
+addEventListener("hashchange", () => {
+  if (hasToken()) signIn(takeToken())
+  else if (!$("console").hidden) showAddress()
+})
 
 if (storage.draft) fillDraft(JSON.parse(storage.draft))
 showDraft()
-await signIn(takeTokenFromUrl())
+clearDraftStatus()
+await signIn(takeToken())
 for (let tookMs = 0; ; ) {
   await sleep(Math.max(POLL_MS, Math.min(10 * tookMs, TIMEOUT_MS))) // a search of many broadcasts must not keep a node busy
   if (document.hidden || $("console").hidden) continue

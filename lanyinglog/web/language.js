@@ -22,10 +22,18 @@ export function t(parts, ...values) {
 }
 
 export const isTranslated = language !== "en"
+
+/** Puts a category's cap, such as 2/day, into words. */
+export function capOf(cap) {
+  const [most, period] = cap.split("/")
+  return { minute: t`${most} a minute`, hour: t`${most} an hour`, day: t`${most} a day`, week: t`${most} a week`, month: t`${most} a month` }[period] ?? cap
+}
+
 /** Translates a reason or warning that a node has given a code (push/reasons.py). Its values may be plain text. */
 export function reasonOf(coded) {
   if (typeof coded === "string") return coded
-  return reasons[coded.code]?.replaceAll(/\{(\w+)\}/g, (_, name) => reasonOf(coded.values[name])) ?? coded.text
+  const valueOf = (name) => (name === "cap" ? capOf(coded.values.cap) : reasonOf(coded.values[name]))
+  return reasons[coded.code]?.replaceAll(/\{(\w+)\}/g, (_, name) => valueOf(name)) ?? coded.text
 }
 
 const STATES = new Map(Object.entries({

@@ -1,7 +1,8 @@
 // The dashboard. While it is visible, it polls the cluster's state once a second, and shows the view that its address
 // names. A view is a module with `refresh(cluster)`. It may also have `open(values)`, `close()` and a `REFRESH_MS`.
+import { hasToken, readAddress } from "./address.js"
 import { t } from "./language.js"
-import { TIMEOUT_MS, headers, known, request, tokenInUrl } from "./dashboard/api.js"
+import { TIMEOUT_MS, headers, known, request } from "./dashboard/api.js"
 import * as clients from "./dashboard/clients.js"
 import { $, write } from "./dashboard/dom.js"
 import * as groups from "./dashboard/groups.js"
@@ -23,7 +24,7 @@ let answeredAt = 0
 
 /** Shows the view that the page's address names, such as #/messages?filter=orders.eu. */
 function route() {
-  const [, name, query] = /^#\/(\w+)\??(.*)/.exec(location.hash) ?? []
+  const { view: name, values } = readAddress()
   VIEWS[shown].close?.()
   shown = Object.hasOwn(VIEWS, name) ? name : "overview"
   for (const view of Object.keys(VIEWS)) {
@@ -32,7 +33,7 @@ function route() {
   }
   isOpened = Boolean(known.cluster)
   const { open, refresh } = VIEWS[shown]
-  if (isOpened) update(() => (open ? open(Object.fromEntries(new URLSearchParams(query))) : refresh(known.cluster)))
+  if (isOpened) update(() => (open ? open(values) : refresh(known.cluster)))
 }
 
 async function update(render) {
@@ -67,7 +68,7 @@ async function poll() {
   else showHealth("offline", reply.detail, reply.advice)
 }
 
-addEventListener("hashchange", () => (tokenInUrl() ? location.reload() : route()))
+addEventListener("hashchange", () => (hasToken() ? location.reload() : route()))
 route()
 known.rights = await request("rights")
 while (true) {

@@ -8,6 +8,7 @@ import signal
 import time
 import urllib.request
 from collections.abc import Iterator
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -76,8 +77,8 @@ def test_a_message_shows_its_day_and_whole_topic_and_a_filter_counts_until_there
         assert browser.value("document.documentElement.scrollWidth <= innerWidth")
         browser.value("document.querySelector('#messages summary').click()")
         browser.wait(f"document.querySelector('#messages dd')?.textContent === '{topic}'")
-        browser.value("window.isOld = true; location.reload()")
-        browser.wait(f"!window.isOld && {shown} === '-5'")
+        browser.reload()
+        browser.wait(f"{shown} === '-5'")
         assert browser.value("document.querySelector('#browse').elements.filter.value") == "orders.*"
         browser.run("""
             const now = Date.now
@@ -176,6 +177,40 @@ def test_a_backlog_that_is_an_upper_bound_is_marked(cluster: Cluster, tmp_path: 
             "[...document.querySelectorAll('#groups tr:not(.more)')].map(one => one.cells[3].innerText)"
         )
         assert shown == ["≤ 1,234", "1,234"]
+
+
+@needs("Chromium")
+def test_a_group_whose_details_came_too_late_still_has_its_dead_letters(cluster: Cluster, tmp_path: Path) -> None:
+    row = {"group": "ninth", "behind": 0, "held": 0, "letters": 3, "members": 0, "paused": False, "words": ""}
+    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
+        show(browser, "groups")
+        browser.run(TELL.replace("way: WAY", f"groups: {json.dumps({'rows': [row], 'more': False})}"))
+        browser.wait("document.querySelector('#letters').innerText.includes('3 dead letters of ninth')")
+        assert not browser.value("document.querySelector('#no-letters').checkVisibility()")
+
+
+@needs("Chromium")
+def test_the_active_worker_of_an_exclusive_group_is_marked_and_then_its_successor(cluster, tmp_path) -> None:
+    marked = """[...document.querySelectorAll('#workers tr')]
+        .filter((row) => row.textContent.startsWith('is the active worker'))
+        .map((row) => row.previousSibling.previousSibling.cells[0].textContent).join()"""
+    with (
+        sync.connect(cluster.server) as client,
+        Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/#/groups?group=matcher") as browser,
+        ExitStack() as first,
+    ):
+        jobs = first.enter_context(client.work("matcher", "trades", mode="exclusive"))
+        client.publish("trades", "1")
+        jobs.next_job(60).ack()
+        [active] = (worker["member"] for worker in client.ask("group_info", group="matcher")["workers"])
+        with client.work("matcher", "trades", mode="exclusive") as successor:
+            browser.wait("document.querySelectorAll('#workers tr:not(.more)').length === 2")
+            assert browser.value(marked) == active[:8]
+            first.close()
+            client.publish("trades", "2")
+            successor.next_job(60).ack()
+            [standby] = (worker["member"] for worker in client.ask("group_info", group="matcher")["workers"])
+            browser.wait(f"{marked} === '{standby[:8]}'")
 
 
 NAMES = ["-eu", "it's", "a\\';b", "=ls", "z\u202eba", "注文"]
@@ -287,10 +322,49 @@ def test_the_rows_of_a_table_are_shown_in_pages_and_as_text(cluster: Cluster, tm
         browser.value("document.querySelector('[name=prefix]').value = 'k07'; scan.requestSubmit()")
         browser.wait(f"{shown} === 'k07' && document.querySelector('#rows .text').textContent === '{text}'")
         assert browser.value("document.images.length") == 0
-        show(browser, "tables?table=pirces")
-        browser.wait("document.querySelector('#about-rows').textContent.startsWith('No table of this name')")
+        for query, answer in [
+            ("table=pirces", "No table of this name"),
+            ("table=prices&prefix=x", "Rows on this page: 0"),
+            ("table=pirces&prefix=k", "No table of this name"),
+        ]:
+            show(browser, f"tables?{query}")
+            browser.wait(f"document.querySelector('#about-rows').textContent.startsWith('{answer}')")
         show(browser, "push")
         browser.wait("!document.querySelector('#no-push').hidden")
+
+
+@needs("Chromium")
+def test_100_rows_are_two_pages_which_begin_in_sight_and_lead_back(cluster: Cluster, tmp_path: Path) -> None:
+    url = f"http://127.0.0.1:{cluster.port + 200}/"
+    keys = [f"customer:2027:cn-north:{number:06}" for number in range(100)]
+    puts = [{"table": "customers", "key": key, "value": "1"} for key in [*keys, "other"]]
+    urllib.request.urlopen(f"{url}v1/messages", json.dumps(puts).encode()).close()
+    first = "document.querySelector('#rows summary > :first-child')"
+    links = "[...document.querySelectorAll('#tables-view .action a:not([hidden])')].map((link) => link.textContent)"
+    with Browser(tmp_path, f"{url}#/tables?table=customers&prefix=customer:") as browser:
+        browser.set_width(390)
+        browser.wait(f"{first}?.textContent === '{keys[0]}'")
+        assert browser.value(f"{first}.scrollWidth <= {first}.clientWidth"), "the key is cut off"
+        for link, key, shown in [
+            ("next", keys[50], ["First page", "Previous page"]),
+            ("previous", keys[0], ["Next page"]),
+        ]:
+            browser.run(f"const link = document.querySelector('#{link}-rows'); link.scrollIntoView(); link.click()")
+            browser.wait(f"{first}.textContent === '{key}'")
+            assert 0 <= browser.value(f"{first}.getBoundingClientRect().top") < 700
+            assert (browser.value("rows.childElementCount"), browser.value(links)) == (50, shown)
+
+
+@needs("Chromium")
+def test_a_phone_shows_a_groups_name_on_one_line(cluster: Cluster, tmp_path: Path) -> None:
+    row = {"group": "order-confirmation-emails", "behind": 123_456, "held": 0, "letters": 0, "members": 1, "words": ""}
+    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/") as browser:
+        browser.set_width(390)
+        show(browser, "groups")
+        browser.run(TELL.replace("way: WAY", f"groups: {json.dumps({'rows': [row], 'more': False})}"))
+        browser.wait(f"document.querySelector('#groups a')?.textContent === '{row['group']}'")
+        assert browser.value("document.querySelector('#groups a').getClientRects().length") == 1
+        assert browser.value("document.documentElement.scrollWidth <= innerWidth")
 
 
 @needs("Chromium")
@@ -456,7 +530,10 @@ def test_the_console_sends_a_broadcast_once_and_only_with_the_right_to_campaigns
                 id.value = "buy"
             """)
             assert browser.value("draft.elements.category.validity.valueMissing")
-            browser.run("draft.elements.category.selectedIndex = 1; review.click()")
+            browser.run("""
+                draft.elements.category.selectedIndex = 1
+                draft.dispatchEvent(new Event("input"))
+                review.click()""")
             browser.wait("dialog.open && question.textContent === 'Send to 2 users?'")
             assert "consent is not checked" in browser.value("particulars.textContent")
             assert browser.value("document.querySelectorAll('img, dialog a').length") == 0
@@ -464,12 +541,18 @@ def test_the_console_sends_a_broadcast_once_and_only_with_the_right_to_campaigns
             press = "document.querySelector('#confirm').click();"
             browser.value(2 * press)
             browser.wait("document.querySelector('#about-dialog').textContent.includes('may have been sent')")
+            sent = browser.value("window.sentBody")
+            browser.reload()
+            browser.wait("document.querySelector('#audiences option') !== null")
+            assert "It may have been sent" in browser.value("document.querySelector('#about-draft').innerText")
+            assert browser.value("draft.elements.category.selectedOptions[0].text") == "None: consent is not checked"
+            browser.run("review.click()")
+            browser.wait("dialog.open")
             browser.value(press)
             browser.wait(f"!dialog.open && list.querySelector('.title')?.textContent === {json.dumps(title)}")
             browser.value("list.querySelector('button').click()")
             browser.wait("list.querySelector('button').textContent === 'Resume'")
             assert [(one.audience, one.state) for one in client.broadcasts.list()] == [("三年级", "paused")]
-            sent = browser.value("window.sentBody")
             assert (sent["badge"], sent["actions"]) == ("unread", [{"id": "buy", "title": title}])
 
             browser.value("list.querySelector('summary').click()")
@@ -478,9 +561,9 @@ def test_the_console_sends_a_broadcast_once_and_only_with_the_right_to_campaigns
             browser.run("""
                 list.querySelector('details button').click()
                 draft.elements.url.value = "www.shop.example/{name}"
-                draft.dispatchEvent(new Event("input"))
-                window.isOld = true
-                location.reload()""")
-            browser.wait("!window.isOld && document.querySelectorAll('#preview .slip').length === 2")
+                draft.dispatchEvent(new Event("input"))""")
+            browser.reload()
+            browser.wait("document.querySelectorAll('#preview .slip').length === 2")
             kept = "[draft.elements.audience, draft.elements.title, ...buttons.querySelectorAll('input')]"
             assert browser.value(f"{kept}.slice(0, 4).map((one) => one.value)") == ["三年级", title, title, "buy"]
+            assert browser.value("draft.elements.category.selectedOptions[0].text") == "None: consent is not checked"

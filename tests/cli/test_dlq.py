@@ -152,31 +152,124 @@ def test_a_search_needs_the_right_to_read_the_dead_letters(cluster, group, tmp_p
     until(lambda: requests.post(url, json={"group": group}, headers=headers, timeout=30).status_code == status)
 
 
+BUTTONS = "[...document.querySelectorAll('#letters button')]"
+LETTERS = "document.querySelector('#letters')?.innerText"
+KEYS = "[...document.querySelectorAll('#letters li .key')].map((key) => key.textContent).join()"
+
+
+@pytest.fixture
+def page(cluster: Cluster, group: str, tmp_path: Path) -> Iterator[Browser]:
+    """The dashboard's view of ``group``, for an administrator."""
+    token = token_with(cluster, tmp_path, "--admin", "--subscribe", ">", "--subscribe", "$dead.>")
+    address = f"http://127.0.0.1:{cluster.port + 200}/#/groups?group={group}#token={token}"
+    with Browser(tmp_path / "browser", address) as browser:
+        browser.wait(f"{LETTERS}.includes('12 found')")
+        yield browser
+
+
+def click(page: Browser, label: str) -> None:
+    button = f"{BUTTONS}.find((button) => button.textContent === {json.dumps(label)} && !button.disabled)"
+    page.wait(f"Boolean({button})")
+    page.value(f"{button}.click()")
+
+
+def reject_next(cluster: Cluster, group: str, reason: str) -> None:
+    with sync.connect(cluster.server) as client, client.work(group, f"{group}.*") as jobs:
+        jobs.next_job(60).reject(reason)
+
+
 @needs("Chromium")
-def test_the_dashboard_pages_and_redrives_one_reason(cluster: Cluster, group: str, dlq, tmp_path: Path) -> None:
-    token = token_with(cluster, tmp_path, "--admin", "--subscribe", "$dead.>")
-    with Browser(tmp_path / "browser", f"http://127.0.0.1:{cluster.port + 200}/#token={token}") as page:
-
-        def click(label: str) -> None:
-            buttons = "[...document.querySelectorAll('#letters button')]"
-            button = f"{buttons}.find((button) => button.textContent === {json.dumps(label)} && !button.disabled)"
-            page.wait(f"Boolean({button})")
-            page.value(f"{button}.click()")
-
-        page.wait("document.querySelector('#from')?.textContent")
-        page.value(f"location.hash = '#/groups?group={group}'")
-        click("Older")
-        page.wait("document.querySelectorAll('#letters li .reason').length === 2")
-        assert page.value("document.querySelector('#letters .trace').textContent") == TRACE.replace("\x1b", "\\x1b")
-        page.value("document.querySelector('#letters [name=key]').value = 'nobody'")
-        click("Search")
-        page.wait("document.querySelector('#letters').textContent.includes('0 found')")
-        assert page.value("document.querySelectorAll('#letters .action').length") == 0
-        click("Clear filter")
-        click(VAT)
-        page.wait("document.querySelectorAll('#letters li .reason').length === 4")
-        suggested = shlex.split(page.value("document.querySelector('#letters code').textContent"))
-        assert suggested[:5] == ["lanyinglog", "dlq", "redrive", "--pattern", VAT]
-        click("Redrive 4 selected")
-        page.wait("document.querySelector('#letters .outcome').textContent.startsWith('Redriven: 4.')")
+def test_the_dashboard_pages_and_redrives_one_reason(page: Browser, dlq) -> None:
+    click(page, "Older")
+    page.wait("document.querySelectorAll('#letters li .reason').length === 2")
+    assert page.value("document.querySelector('#letters .trace').textContent") == TRACE.replace("\x1b", "\\x1b")
+    page.value("document.querySelector('#letters [name=key]').value = 'nobody'")
+    click(page, "Search")
+    page.wait("document.querySelector('#letters').textContent.includes('0 found')")
+    assert page.value("document.querySelectorAll('#letters .action').length") == 0
+    click(page, "Clear filter")
+    click(page, VAT)
+    page.wait("document.querySelectorAll('#letters li .reason').length === 4")
+    suggested = shlex.split(page.value("document.querySelector('#letters code').textContent"))
+    assert suggested[:5] == ["lanyinglog", "dlq", "redrive", "--pattern", VAT]
+    click(page, "Redrive 4 selected")
+    page.wait("document.querySelector('#letters .outcome').textContent.startsWith('Redriven: 4.')")
     assert dlq("reasons") == [{"letters": 8, "pattern": IBAN}]
+
+
+@needs("Chromium")
+def test_a_reload_back_and_a_link_keep_the_filter_of_dead_letters(page: Browser, group: str) -> None:
+    since = "2020-02-03T04:05:06"
+    page.run(f"""
+        const {{ key, since }} = document.querySelector("#letters form").elements
+        key.value = "k3"
+        since.value = "{since}"
+    """)
+    click(page, "Search")
+    is_selected = f"{KEYS} === 'k3' && {LETTERS}.includes('Redrive 1 selected') && !{LETTERS}.includes('Redrive all')"
+    page.wait(is_selected)
+    page.reload()
+    page.wait(is_selected)
+    typed = page.value("Object.fromEntries(new FormData(document.querySelector('#letters form')))")
+    assert typed == {"reason": "", "topic": "", "key": "k3", "since": since, "until": ""}
+    link, token = page.value("[location.href, sessionStorage.token]")
+    assert token not in link
+    click(page, "Clear filter")
+    page.wait(f"{LETTERS}.includes('12 found')")
+    page.value("history.back()")
+    page.wait(is_selected)
+    page.value("history.back()")
+    page.wait(f"location.hash === '#/groups?group={group}' && {LETTERS}.includes('12 found')")
+    page.open(f"{link}#token={token}")
+    page.wait(is_selected)
+    assert page.value("location.href") == link
+
+
+@needs("Chromium")
+def test_redrive_all_asks_first(page: Browser, group: str, dlq) -> None:
+    page.run("window.confirm = (question) => void (window.question = question)")
+    click(page, "Redrive all")
+    assert page.value("window.question").startswith(f"Redrive all dead letters of {group}?")
+    assert len(dlq("list")) == 12
+    page.run("window.confirm = () => true")
+    click(page, "Redrive all")
+    page.wait("!document.querySelector('#letters li')")
+    assert dlq("list") == []
+
+
+@needs("Chromium")
+def test_a_dead_message_leads_to_its_dead_letter_also_when_it_is_dead_again(page, cluster, group, dlq) -> None:
+    page.value(f"location.hash = '#/messages?filter={group}.*&text=k4'")
+    page.wait("!!document.querySelector('#messages summary')")
+    page.value("document.querySelector('#messages summary').click()")
+    page.wait("!!document.querySelector('.fate a')")
+    page.value("document.querySelector('.fate a').click()")
+    page.wait(f"{KEYS} === 'k4'")
+    [letter] = dlq("list", "--key=k4")
+    assert f"dlq redrive --seq {letter['seq']} " in page.value(LETTERS)
+    click(page, "Redrive 1 selected")
+    page.wait(f"/0 found.*Redriven: 1/s.test({LETTERS})")
+    reject_next(cluster, group, "still broken")
+    page.wait(f"/Redriven: 1. Dead again, or new since then: 1.*still broken/s.test({LETTERS})")
+    assert page.value(KEYS) == "k4"
+
+
+@needs("Chromium")
+def test_a_selection_does_not_grow_by_itself_and_shows_what_is_dead_again(page, cluster, group) -> None:
+    click(page, VAT)
+    click(page, "Redrive 4 selected")
+    page.wait(f"/0 found.*Redriven: 4/s.test({LETTERS})")
+    reject_next(cluster, group, "<b>order</b> 1 lacks 'vat'")
+    page.wait(f"{LETTERS}.includes('Dead again, or new since then: 1.')")
+    reject_next(cluster, group, "<b>order</b> 2 lacks 'vat'")
+    page.wait(f"/The group has newer dead letters.*Redrive 1 selected/s.test({LETTERS})")
+    click(page, "Search")
+    page.wait(f"{LETTERS}.includes('Redrive 2 selected') && !{LETTERS}.includes('has newer')")
+
+
+@needs("Chromium")
+def test_a_viewer_without_an_admin_token_learns_how_to_get_the_buttons(cluster, group, tmp_path) -> None:
+    with Browser(tmp_path, f"http://127.0.0.1:{cluster.port + 200}/#/groups?group={group}") as page:
+        page.wait(f"{LETTERS}.includes('Only a token with --admin gets buttons')")
+        page.value("document.querySelector('#letters .steps summary').click()")
+        assert "lanyinglog key add operators --admin" in page.value(LETTERS)

@@ -112,6 +112,15 @@ class Browser:
             self._do("Target.createTarget", in_page=False, url="about:blank")
         self.wait(f"document.visibilityState === '{'visible' if shown else 'hidden'}'")
 
+    def set_width(self, width: int) -> None:
+        """Gives the page a window that is ``width`` pixels wide, and 700 high."""
+        self._do("Emulation.setDeviceMetricsOverride", width=width, height=700, deviceScaleFactor=1, mobile=False)
+
+    def reload(self) -> None:
+        """Loads the page again. Scripts run in the new one from now on."""
+        self.value("window.isReplaced = true; location.reload()")
+        self.wait("!window.isReplaced && document.readyState === 'complete'")
+
     def allow_notifications(self, origin: str) -> None:
         self._do("Browser.grantPermissions", in_page=False, origin=origin, permissions=["notifications"])
 

@@ -8,7 +8,8 @@ from pathlib import Path
 import lanyinglog
 
 WEB = Path(lanyinglog.__file__).parent / "web"
-SCRIPTS = [*(WEB / f"{name}.js" for name in ("page", "inbox", "console", "language")), *WEB.glob("dashboard/*.js")]
+SCRIPTS = [WEB / f"{name}.js" for name in ("page", "inbox", "console", "address", "language")]
+SCRIPTS += WEB.glob("dashboard/*.js")
 SAME_IN_ALL = {"p99"}
 
 

@@ -112,5 +112,5 @@ def test_the_dashboard_tells_groups_of_one_name_apart(site, tmp_path):
         page.wait(f"{lists}.length === 2")
         page.value(f"{of_mail}.open = true")
         page.wait(f"{of_mail}.textContent.includes('refused in mail')")
-        assert "--log mail" in page.value(f"{of_mail}.querySelector('code').textContent")
+        assert "--log mail" in page.value(f"{of_mail}.querySelector('.action code').textContent")
         admin.ask("log_remove", name="mail")

@@ -394,7 +394,8 @@ def test_doctor_notes_the_default_contact(cluster: Cluster) -> None:
 def test_the_console_shows_who_waits_and_the_nodes_warnings_and_reasons_in_chinese(cluster, tmp_path) -> None:
     hour = time.gmtime().tm_hour
     with lanyinglog.sync.connect(cluster.server) as client:
-        client.push.set_category("night", quiet=(f"{hour:02}:00", f"{(hour + 3) % 24:02}:00"), zone="UTC")
+        quiet = (f"{hour:02}:00", f"{(hour + 3) % 24:02}:00")
+        client.push.set_category("night", cap="2/day", quiet=quiet, zone="UTC")
         client.push.register("sleeper", "console", "sleeper", wait=WAIT_S_MAX)
         client.audiences.add("night", ["sleeper", "no device"])
         id = client.broadcasts.send("night", MARKUP, category="night")
@@ -407,10 +408,87 @@ def test_the_console_shows_who_waits_and_the_nodes_warnings_and_reasons_in_chine
             lookup.elements.notification.value = "{id}"
             lookup.requestSubmit()
             review.click()""")
-        browser.wait("dialog.open && document.querySelector('#user').innerText.includes('UTC 的免打扰时段')")
+        browser.wait("dialog.open && document.querySelector('#user').innerText.includes('暂缓：UTC 的免打扰时段')")
+        assert "night：上限：每天 2 条；" in browser.value("particulars.innerText")
+        assert "所有推送通道的设备" in browser.value("particulars.innerText")
         browser.run("document.querySelector('#confirm').click()")
         browser.wait("document.querySelector('#about-draft').innerText.includes('不会唤醒 UTC 的任何用户')")
         assert browser.value("document.images.length") == 0
+
+
+TYPE = """
+    for (const [name, value] of Object.entries(%s)) draft.elements[name].value = value
+    draft.dispatchEvent(new Event("input"))
+"""
+
+
+@needs("Chromium")
+def test_a_reload_back_and_a_link_keep_the_consoles_search_and_user(cluster: Cluster, tmp_path: Path) -> None:
+    with lanyinglog.sync.connect(cluster.server) as client:
+        client.push.register("李雷", "console", "lileis-phone", wait=WAIT_S_MAX)
+        client.audiences.add("class", ["nobody"])
+        for title in ("Spring & sale", "Autumn"):
+            client.broadcasts.send("class", title)
+    is_searched = "search.value === 'spring &' && list.childElementCount === 1 && list.innerText.includes('Spring')"
+    is_shown = f"""{is_searched} && lookup.elements.user.value === '李雷'
+        && document.querySelector('#user').innerText.includes('Devices of 李雷')
+        && lookup.getBoundingClientRect().top > 0 && lookup.getBoundingClientRect().bottom < innerHeight"""
+    with Browser(tmp_path, f"{origin_of(cluster)}/console", NO_OUTSIDE) as browser:
+        browser.set_width(390)
+        browser.wait("list.innerText.includes('Autumn')")
+        browser.run("""
+            search.value = "spring &"
+            search.dispatchEvent(new Event("input"))
+            lookup.elements.user.value = "李雷"
+            lookup.requestSubmit()""")
+        browser.wait(is_shown)
+        link = browser.value("location.href")
+        browser.reload()
+        browser.wait(is_shown)
+        browser.value("document.querySelector('header a').click()")
+        browser.wait("document.querySelector('#from')?.textContent")
+        browser.value("history.back()")
+        browser.wait(is_shown)
+        browser.value("sections.firstChild.click()")
+        browser.wait(f"document.activeElement.id === 'write' && {is_searched} && location.hash.includes('user=')")
+        browser.value("history.go(-2)")
+        browser.wait(f"{is_searched} && !lookup.elements.user.value && !document.querySelector('#user').innerText")
+        browser.open(link)
+        browser.wait(is_shown)
+
+
+@needs("Chromium")
+def test_the_console_refuses_a_title_of_spaces_and_forgets_a_cancelled_broadcast(cluster, tmp_path) -> None:
+    status, confirm = "document.querySelector('#about-draft').innerText", "document.querySelector('#confirm').click()"
+    with lanyinglog.sync.connect(cluster.server) as client:
+        client.audiences.add("planned", ["nobody"])
+    with Browser(tmp_path, f"{origin_of(cluster)}/console", NO_OUTSIDE) as browser:
+        browser.wait("audiences.childElementCount")
+        later = time.strftime("%Y-%m-%dT%H:%M", time.localtime(time.time() + 86_400))
+        typed = {"audience": "planned", "title": " \u3000", "category": "*", "when": "later", "at": later}
+        browser.run(TYPE % json.dumps(typed))
+        assert browser.value("draft.elements.title.validationMessage") == "Enter more than spaces."
+        browser.run(TYPE % json.dumps({"title": "Tomorrow"}) + "review.click()")
+        browser.wait("dialog.open")
+        browser.value(confirm)
+        browser.wait(f"{status}.includes('is accepted') && list.firstChild?.innerText.includes('Tomorrow')")
+        browser.value("[...list.firstChild.querySelectorAll('button')].at(-1).click()")
+        browser.value(confirm)
+        browser.wait("list.firstChild.innerText.includes('cancelled')")
+        assert browser.value(status) == ""
+
+
+@needs("Chromium")
+def test_a_phone_shows_the_column_opened(cluster: Cluster, tmp_path: Path) -> None:
+    with lanyinglog.sync.connect(cluster.server) as client:
+        client.audiences.add("customers-of-the-north", ["nobody"])
+        client.broadcasts.send("customers-of-the-north", "Sale", at=time.time() + 86_400)
+    with Browser(tmp_path, f"{origin_of(cluster)}/#/push", NO_OUTSIDE) as browser:
+        browser.set_width(390)
+        browser.wait("broadcasts.innerText.includes('customers-of-the-north')")
+        cells = "[...document.querySelectorAll('#push-view :is(th, td)')]"
+        assert browser.value(f"{cells}.every((cell) => cell.getBoundingClientRect().right <= innerWidth - 19)")
+        assert browser.value(f"{cells}.findLast((cell) => cell.textContent === 'Opened').checkVisibility()")
 
 
 @pytest.mark.trio

@@ -36,7 +36,8 @@ _HEADERS = (
 _WEB = resources.files("lanyinglog") / "web"
 _PAGES = {"/": "index.html", "/inbox": "inbox.html", "/console": "console.html"}
 _PARTS = (
-    *("page.css", "page.js", "inbox.js", "console.css", "console.js", "language.js", "zh.js", "icon.svg"),
+    *("page.css", "page.js", "inbox.js", "console.css", "console.js"),
+    *("address.js", "language.js", "zh.js", "icon.svg"),
     *sorted(f"dashboard/{file.name}" for file in (_WEB / "dashboard").iterdir() if file.name.endswith(".js")),
 )
 _CONTENT_TYPES = {

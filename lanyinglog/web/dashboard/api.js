@@ -1,4 +1,5 @@
 // The requests of the dashboard, with the viewer's token. The node checks the rights of each.
+import { takeToken } from "../address.js"
 import { t } from "../language.js"
 
 export const TIMEOUT_MS = 6000 // a node may take 2 s to find out that another one is silent
@@ -11,12 +12,9 @@ try {
   storage = sessionStorage
 } catch {}
 
-// The token is in the URL fragment, which browsers never send.
-export const tokenInUrl = () => /^#token=/.test(location.hash) && new URLSearchParams(location.hash.slice(1)).get("token")
-const token = tokenInUrl() || storage.token
+const token = takeToken() ?? storage.token
 export const headers = token ? { authorization: `Bearer ${token}` } : {}
 if (token) storage.token = token
-if (tokenInUrl()) history.replaceState(null, "", location.pathname) // so that nobody copies it with the address
 
 /** What all views know: the latest replies from v1/cluster and v1/rights. */
 export const known = { cluster: null, rights: {} }

@@ -1,7 +1,7 @@
 // The view of connected clients. Anybody who may watch sees their numbers, and an administrator sees who they are.
 import { t } from "../language.js"
 import { known, newestOnly } from "./api.js"
-import { command } from "./commands.js"
+import { adminTokenSteps, command } from "./commands.js"
 import { $, draw, make, noteRow } from "./dom.js"
 import { moment, sum, whole } from "./format.js"
 import { capital } from "./health.js"
@@ -10,7 +10,6 @@ import { shownName } from "./names.js"
 const SHOWN = 50
 const LISTED_MAX = 5000 // the nodes can list only all of them at once
 const FILTERS_SHOWN = 3
-const ADD_ADMIN_KEY = "key add operators --admin --subscribe '>' --subscribe '$dead.>' --table-read '>'"
 export const REFRESH_MS = 10_000
 
 const askClients = newestOnly()
@@ -24,8 +23,7 @@ export async function refresh({ nodes, edges = [] }) {
   clients = reply.rows ?? []
   $("search-clients").hidden = !reply.rows
   $("admin-token").hidden = Boolean(known.rights.admin) || isMany
-  draw($("key-command"), [ADD_ADMIN_KEY], (subcommand) => command(subcommand))
-  draw($("token-command"), ["token"], (subcommand) => command(subcommand, "operators.pem", "USER"))
+  draw($("admin-token"), ["steps"], adminTokenSteps)
   if (reply.rows) return showClients()
   draw($("clients"), [], String)
   const why = reply.detail ? `${capital(reply.detail)}.` : isMany ? t`They are too many to list here.` : t`Only a token with --admin shows who they are. This command lists them too:`

@@ -4,6 +4,7 @@ import { known } from "./api.js"
 import { hex, make, write } from "./dom.js"
 
 const COPIED_MS = 1000
+const ADD_ADMIN_KEY = "key add operators --admin --subscribe '>' --subscribe '$dead.>' --table-read '>'"
 
 /** Quotes `text` as one word of a shell. This and `commandLine` follow text/escaping.py. */
 export function quoted(text) {
@@ -46,3 +47,10 @@ export function command(subcommand, ...values) {
   })
   return navigator.clipboard ? [code, " ", copy] : [code]
 }
+
+/** Returns the paragraphs that say how to get a token with --admin. */
+export const adminTokenSteps = () => [
+  make("p", {}, t`To get such a token, add a key once:`, " ", ...command(ADD_ADMIN_KEY)),
+  make("p", {}, t`Sign a token with it:`, " ", ...command("token", "operators.pem", "USER")),
+  make("p", {}, t`Then append #token= and that token to this page's address.`),
+]

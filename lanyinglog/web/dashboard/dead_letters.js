@@ -1,39 +1,43 @@
 // The dead letters of the groups that are shown: for each a filter, their reasons, and a page of them.
+import { addressOf, fill, go } from "../address.js"
 import { locale, t } from "../language.js"
-import { inLog, request } from "./api.js"
-import { quoted } from "./commands.js"
-import { $, addressOf, draw, drawn, keep, make, onSubmit, visible, write } from "./dom.js"
-import { moment, whole } from "./format.js"
+import { inLog, known, request } from "./api.js"
+import { adminTokenSteps, quoted } from "./commands.js"
+import { $, draw, drawn, keep, make, onSubmit, visible, write } from "./dom.js"
+import { localTime, moment, whole } from "./format.js"
 import { action, commandFor, groupName, operate } from "./group_actions.js"
 import { capital } from "./health.js"
 import { changeLetters, findLetters } from "./letter_selection.js"
 import { messageDetails } from "./message.js"
-import { exactName, nameSpan } from "./names.js"
+import { exactName, nameSpan, readable, shownName } from "./names.js"
 
 export const LETTERS_SHOWN = 10
 const PATTERNS_SHOWN = 20
 const LIVE_LETTERS_MAX = 1000 // more are searched again only on request, because the leader reads them all
 const DROPPED = t`They will not be redelivered. They stay readable in their topic until retention removes them.`
 
+const hasConditions = (filter) => Object.keys(filter).length > 0
+
 /**
- * Draws a panel for each of `groups` that has dead letters. They are sorted, worst first, and their `letter_seqs` are a
- * few of the newest.
+ * Draws a panel for each of `groups` that has dead letters, or a `filter`. They are sorted, worst first, and may have
+ * `letter_seqs`, which are a few of the newest. Another `filter` object starts a new search, even if it is equal.
  */
-export function showLetters(groups) {
+export function showLetters(groups, filter) {
   const panelOf = ({ group, log }) => keep(`letters ${groupName({ group, log })}`, () => new Panel({ group, log }))
-  const failing = groups.filter((group) => group.letter_seqs?.length)
-  for (const group of failing) panelOf(group).update(group, group === groups[0])
+  const failing = groups.filter((group) => group.letters > 0 || hasConditions(filter))
+  for (const group of failing) panelOf(group).update(group, filter, group === groups[0])
   draw($("letters"), failing.map(({ group, log }) => ({ group, log })), (group) => panelOf(group).element)
 }
 
 /** The part of the page for one group. */
 class Panel {
-  filter = {}
+  filter = {} // of the address
   found = {} // by the last search for this filter
   page = 0 // from the newest
   searching = null // an AbortController
   state = null // the group's count and newest seqs
   searchedState = null
+  lastChange = null // its `outcome`, and for a redrive the `newestSeq` that was listed before it
 
   constructor(of) {
     this.of = of
@@ -56,38 +60,44 @@ class Panel {
       this.form,
       make("table", {}, make("thead", {}, heading), this.patterns),
       this.status,
+      known.rights.admin ? "" : adminHint(),
       this.actions,
       this.outcome,
       this.list,
       this.pager,
       make("p", {}, topic, " · ", ...commandFor(of, "dlq list")),
     )
-    onSubmit(this.form, (values) => this.select({ ...this.chosenPattern, ...filterOf(values) }))
-    this.form.addEventListener("reset", () => this.select({}))
+    onSubmit(this.form, (values) => this.goTo({ pattern: this.filter.pattern, ...filterOf(values) }))
+    this.form.addEventListener("reset", () => this.goTo({}))
   }
 
   get isFiltered() {
-    return Object.keys(this.filter).length > 0
+    return hasConditions(this.filter)
   }
 
   get typedFilter() {
     return filterOf(Object.fromEntries(new FormData(this.form)))
   }
 
-  get chosenPattern() {
-    const { pattern } = this.filter
-    return pattern ? { pattern } : {}
-  }
-
   get isStale() {
     return JSON.stringify(this.state) !== JSON.stringify(this.searchedState)
   }
 
-  update({ letters, letter_seqs }, isWorst) {
-    if (!this.element.isConnected) { // it is new, or the viewer comes back to it
+  /** Whether the group has a dead letter that came after the last search. */
+  get hasNewer() {
+    const newestSeen = Math.max(this.searchedState.newest.at(-1) ?? 0, this.seqs.at(-1) ?? 0)
+    return this.state.newest.at(-1) > newestSeen
+  }
+
+  goTo(filter) {
+    go("groups", { ...this.of, ...filter })
+  }
+
+  update({ letters, letter_seqs = [] }, filter, isWorst) {
+    if (filter !== this.filter) fill(this.form, fieldsOf(filter))
+    if (filter !== this.filter || !this.element.isConnected) {
       this.element.open ||= isWorst
-      this.searchedState = null
-      write(this.outcome, "")
+      this.select(filter)
     }
     this.state = { letters, newest: letter_seqs }
     const name = groupName(this.of)
@@ -96,22 +106,24 @@ class Panel {
   }
 
   /**
-   * Redraws an open panel, and searches again if it is live and has changed. A selection does not change by itself, so
-   * that its buttons act on what the viewer has seen.
+   * Redraws an open panel, and searches again if it is live and has changed. A selection changes by itself only while
+   * it is empty, so that its buttons act on what the viewer has seen.
    */
   refresh() {
     if (!this.element.open || this.searching) return
-    const isLive = !this.isFiltered && this.page === 0 && this.state.letters <= LIVE_LETTERS_MAX
+    const hasSelection = this.isFiltered && this.seqs.length > 0
+    const isLive = !hasSelection && this.page === 0 && this.state.letters <= LIVE_LETTERS_MAX
     if (!this.searchedState || (isLive && this.isStale)) this.search()
     else this.show()
   }
 
+  /** Forgets what was found and done, so that the next `refresh` searches with `filter`. */
   select(filter) {
+    this.searching?.abort()
+    this.searching = this.searchedState = this.lastChange = null
     this.filter = filter
     this.found = {}
     this.page = 0
-    write(this.outcome, "")
-    this.search()
   }
 
   async search() {
@@ -136,57 +148,76 @@ class Panel {
   show() {
     const { seqs = [], patterns = [] } = this.found
     write(this.status, this.statusText())
+    write(this.outcome, this.outcomeText())
     draw(this.patterns, patterns.slice(0, PATTERNS_SHOWN), ([pattern, count]) => this.patternRow(pattern, count))
-    if (this.isFiltered) draw(this.actions, [{ filter: this.filter, count: seqs.length }], ({ count }) => this.actionsForSelection(count))
+    if (this.isFiltered) draw(this.actions, [{ options: this.commandOptions(), count: seqs.length }], (selection) => this.actionsForSelection(selection))
     else draw(this.actions, ["all"], () => this.actionsForAll())
     this.showPage()
   }
 
   statusText() {
-    const { detail, seqs, patterns, isCut } = this.found
+    const { detail, seqs, patterns = [], isCut } = this.found
     if (detail) return capital(detail)
     if (!seqs) return t`Searching…`
     const sentences = [t`${whole.format(seqs.length)} found at ${moment(this.foundAt)}.`]
+    if (this.filter.message) sentences.push(t`Only the dead letter of message ${this.filter.message} is selected.`)
+    else if (this.hasNewer) sentences.push(t`The group has newer dead letters. Search again to include them.`)
     if (this.filter.pattern) sentences.push(t`Only this reason is selected: ${this.filter.pattern}`)
     if (patterns.length > PATTERNS_SHOWN) sentences.push(t`The ${PATTERNS_SHOWN} most frequent of ${whole.format(patterns.length)} reasons are shown.`)
     if (isCut) sentences.push(t`Only the oldest were searched. The command line searches all.`)
     return sentences.join(" ")
   }
 
+  outcomeText() {
+    if (!this.lastChange) return ""
+    const { outcome, newestSeq = Infinity } = this.lastChange
+    const newer = this.seqs.filter((seq) => seq > newestSeq).length
+    if (!newer) return outcome
+    return t`${outcome} Dead again, or new since then: ${whole.format(newer)}.`
+  }
+
+  /** Returns the options with which a command selects the same dead letters. */
+  commandOptions() {
+    if (this.filter.message) return `--seq ${this.seqs[0]}`
+    return Object.entries(this.filter).map(([name, value]) => `--${name} ${quoted(value)}`).join(" ")
+  }
+
   patternRow(pattern, count) {
-    const choose = make("button", { type: "button", className: "pattern", onclick: () => this.select({ ...this.typedFilter, pattern }) }, pattern)
+    const choose = make("button", { type: "button", className: "pattern", onclick: () => this.goTo({ ...this.typedFilter, pattern }) }, pattern)
     return make("tr", {}, make("td", {}, choose), make("td", {}, whole.format(count)))
   }
 
   actionsForAll() {
     const { of } = this
     return [
-      action(t`Redrive all`, of, () => this.change("letters_redrive"), "dlq redrive"),
-      action(t`Drop all`, of, () => this.change("letters_drop"), "dlq drop", t`Drop all dead letters of ${groupName(of)}? ${DROPPED}`),
+      action(t`Redrive all`, of, () => this.changeAll("redrive"), "dlq redrive", t`Redrive all dead letters of ${groupName(of)}? Its workers will run each of them again.`),
+      action(t`Drop all`, of, () => this.changeAll("drop"), "dlq drop", t`Drop all dead letters of ${groupName(of)}? ${DROPPED}`),
     ]
   }
 
-  actionsForSelection(count) {
+  actionsForSelection({ options, count }) {
     if (!count) return []
     const { of } = this
     const number = whole.format(count)
-    const options = Object.entries(this.filter).map(([name, value]) => `--${name} ${quoted(value)}`).join(" ")
     return [
-      action(t`Redrive ${number} selected`, of, () => this.changeSelection("redrive"), `dlq redrive ${options}`),
-      action(t`Drop ${number} selected`, of, () => this.changeSelection("drop"), `dlq drop ${options}`, t`Drop ${number} of the dead letters of ${groupName(of)}? ${DROPPED}`),
+      action(t`Redrive ${number} selected`, of, () => this.change("redrive", this.seqs), `dlq redrive ${options}`),
+      action(t`Drop ${number} selected`, of, () => this.change("drop", this.seqs), `dlq drop ${options}`, t`Drop ${number} of the dead letters of ${groupName(of)}? ${DROPPED}`),
     ]
   }
 
-  async change(operation, values) {
-    const reply = await operate(this.of, operation, values)
+  async changeAll(verb) {
+    const reply = await operate(this.of, `letters_${verb}`)
+    this.lastChange = null
     if (!reply.detail) await this.search()
     return reply
   }
 
-  async changeSelection(verb) {
-    const { done, detail } = await changeLetters(this.of, verb, this.found.seqs)
-    const outcome = verb === "redrive" ? t`Redriven: ${whole.format(done)}.` : t`Dropped: ${whole.format(done)}.`
-    write(this.outcome, `${outcome} ${capital(detail) ?? ""}`)
+  async change(verb, seqs) {
+    const newestSeq = this.seqs.at(-1)
+    const { done, detail } = await changeLetters(this.of, verb, seqs)
+    const sentence = (outcome) => `${outcome} ${capital(detail) ?? ""}`.trim()
+    if (verb === "redrive") this.lastChange = { outcome: sentence(t`Redriven: ${whole.format(done)}.`), newestSeq }
+    else this.lastChange = { outcome: sentence(t`Dropped: ${whole.format(done)}.`) }
     await this.search()
   }
 
@@ -230,12 +261,11 @@ class Panel {
     if (reply.isUnanswered) throw new Error(reply.detail) // it is asked for again
     const letter = reply.messages?.find((message) => message.seq === seq)
     if (!letter) return `${t`Message ${seq}`}: ${reply.detail ?? t`retention has removed it`}`
-    const only = { first: seq, last: seq }
     return make(
       "details", {},
       ...letterDetails(letter),
-      action(t`Redrive`, of, () => this.change("letters_redrive", only), `dlq redrive --seq ${seq}`),
-      action(t`Drop`, of, () => this.change("letters_drop", only), `dlq drop --seq ${seq}`, t`Drop this message? ${DROPPED}`),
+      action(t`Redrive`, of, () => this.change("redrive", [seq]), `dlq redrive --seq ${seq}`),
+      action(t`Drop`, of, () => this.change("drop", [seq]), `dlq drop --seq ${seq}`, t`Drop this message? ${DROPPED}`),
     )
   }
 }
@@ -253,20 +283,26 @@ function letterDetails(letter) {
   } = letter.headers
   const soft = (text) => make("span", { className: "soft" }, text)
   const attempts = deliveries === "1" ? t`1 delivery` : t`${deliveries} deliveries`
-  const parts = [make("summary", {}, soft(moment(letter.timestamp / 1e6)), nameSpan(topic ?? ""), soft(attempts), make("span", { className: "reason" }, reason))]
+  const key = make("span", { className: "key", title: t`key` }, readable(letter.key ?? ""))
+  const parts = [make("summary", {}, soft(moment(letter.timestamp / 1e6)), nameSpan(topic ?? ""), soft(attempts), key, make("span", { className: "reason" }, reason))]
   if (trace) parts.push(make("p", { className: "headers" }, t`Stack trace, innermost call last`), make("pre", { className: "trace", tabIndex: 0 }, trace))
   if (originalNs > 0) parts.push(make("p", {}, t`Originally published: ${new Date(originalNs / 1e6).toLocaleString(locale)}`))
   return [...parts, ...messageDetails({ ...letter, topic, headers: others })]
 }
 
+function adminHint() {
+  const summary = make("summary", {}, t`Only a token with --admin gets buttons to redrive and drop. The commands below do the same.`)
+  return make("details", { className: "steps" }, summary, ...adminTokenSteps())
+}
+
 function filterForm() {
-  const text = (name, label) => make("label", {}, label, make("input", { name, autocomplete: "off", autocapitalize: "none", spellcheck: false }))
+  const text = (name, label, className = "") => make("label", { className }, label, make("input", { name, autocomplete: "off", autocapitalize: "none", spellcheck: false }))
   const time = (name, label) => make("label", { className: "broad" }, label, make("input", { name, type: "datetime-local", step: 1 }))
   return make(
     "form", {},
     text("reason", t`Reason contains`),
     text("topic", t`Topic`),
-    text("key", t`Key`),
+    text("key", t`Whole key`, "broad"),
     time("since", t`From local time`),
     time("until", t`Until local time`),
     make("button", {}, t`Search`),
@@ -274,10 +310,12 @@ function filterForm() {
   )
 }
 
-/**
- * Turns the form's values into the arguments of a search, which are also the options of the commands. A blank field is
- * no condition.
- */
+/** Returns the form's values for `filter`. It is the reverse of `filterOf`. */
+function fieldsOf({ reason, topic = "", key, since, until }) {
+  return { reason, topic: shownName(topic), key, since: since && localTime(since), until: until && localTime(until) }
+}
+
+/** Turns the form's values into a filter. A blank field is no condition. */
 function filterOf({ reason, topic, key, since, until }) {
   const filter = {}
   if (reason) filter.reason = reason

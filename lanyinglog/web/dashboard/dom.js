@@ -49,20 +49,6 @@ export function keep(name, create) {
 
 export const noteRow = (columns, className, ...parts) => make("tr", { className: "more" }, make("td", { className: `left ${className}`, colSpan: columns }, ...parts))
 
-/** Sets the values of a form's fields, and clears the others. */
-export function fill(form, values) {
-  for (const field of form.querySelectorAll("input")) field.value = values[field.name] ?? ""
-}
-
-/** Returns the address of a view with these values. Empty ones are left out. */
-export const addressOf = (view, values = {}) => `#/${view}?${new URLSearchParams(Object.entries(values).filter(([, value]) => value))}`.replace(/\?$/, "")
-
-/** Goes to a view, or loads it anew if it is shown already. */
-export function go(view, values) {
-  if (location.hash === addressOf(view, values)) dispatchEvent(new HashChangeEvent("hashchange"))
-  else location.hash = addressOf(view, values)
-}
-
 export function onSubmit(form, act) {
   form.addEventListener("submit", (event) => {
     event.preventDefault()

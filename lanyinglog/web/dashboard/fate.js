@@ -1,7 +1,8 @@
 // Shows what became of a message in each consumer group and webhook.
+import { addressOf } from "../address.js"
 import { t } from "../language.js"
 import { inLog, request } from "./api.js"
-import { addressOf, make } from "./dom.js"
+import { make } from "./dom.js"
 import { moment, whole } from "./format.js"
 
 /** The names of a message's states, in the order in which groups are listed, so that trouble comes first. */
@@ -59,17 +60,33 @@ export function fateSection({ seq, log }) {
   return make("div", {}, make("p", { className: "headers" }, t`What became of it`, " ", refresh), content)
 }
 
-function groupElements({ log, retained, groups }, webhooks) {
+/**
+ * Returns in `seqs` the pending dead letter of the message `seq` in a group, if there is one. A failure has `detail`. A
+ * message that is redriven and fails again has another dead letter, which this finds too.
+ */
+export async function findLetterOf({ group, log }, seq) {
+  const { messages, detail } = await request("fate", { seq, ...inLog(log) })
+  if (!messages) return { detail }
+  const [{ groups, retained }] = messages
+  const status = groups.find((status) => status.group === group)
+  if (status?.why === "dead_letter") return { seqs: [status.letter] }
+  if (status?.state === "unknown") return { detail: MEANINGS[status.why] }
+  if (!retained) return { detail: MEANINGS.removed }
+  return { seqs: [] }
+}
+
+function groupElements({ seq, log, retained, groups }, webhooks) {
   const shown = groups.sort((first, second) => rank(first) - rank(second)).slice(0, GROUPS_SHOWN)
-  const elements = [make("dl", {}, ...shown.flatMap((status) => groupEntry(status, log, webhooks.get(status.group))))]
+  const elements = [make("dl", {}, ...shown.flatMap((status) => groupEntry(status, { seq, log }, webhooks.get(status.group))))]
   if (!retained) elements.push(note(MEANINGS.removed))
   else if (!groups.length) elements.push(note(t`No group or webhook has a filter that matches it.`))
   if (groups.length > shown.length) elements.push(note(t`${whole.format(shown.length)} of ${whole.format(groups.length)}`))
   return elements
 }
 
-function groupEntry(status, log, webhook) {
-  const link = make("a", { href: addressOf("groups", { group: status.group, ...inLog(log) }) }, status.group)
+function groupEntry(status, { seq, log }, webhook) {
+  const message = status.why === "dead_letter" && seq
+  const link = make("a", { href: addressOf("groups", { group: status.group, ...inLog(log), message }) }, status.group)
   const description = make("dd", {}, make("b", {}, STATES[status.state]), " · ", MEANINGS[status.why] ?? status.why)
   description.append(note([...facts(status)].join(" · ")))
   if (webhook && isOpenInWebhook(status)) description.append(note(t`webhook: ${webhook.words}`))

@@ -16,6 +16,8 @@ const timeOfDay = (ms) => new Date(ms).toLocaleTimeString(locale)
 export const clock = (ms) => (Math.abs(Date.now() - ms) < DAY_MS ? timeOfDay(ms) : day(ms))
 /** The time of day, after the day unless that is today. */
 export const moment = (ms) => (day(ms) === day(Date.now()) ? timeOfDay(ms) : `${day(ms)} ${timeOfDay(ms)}`)
+/** Formats `time` for an input field of local times. */
+export const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).getTimezoneOffset()).toJSON()?.slice(0, 19)
 
 export function bytes(count) {
   if (count == null) return "?"

@@ -1,22 +1,28 @@
-// The view of consumer groups and their dead letters. Its address may have `group` and `log`, for one group in full.
+// The view of consumer groups and their dead letters. Its address may have `group` and `log`, for one group in full,
+// and then a filter of its dead letters.
+import { addressOf, fill, go } from "../address.js"
 import { t } from "../language.js"
 import { inLog, known, newestOnly } from "./api.js"
 import { command, commandLine } from "./commands.js"
 import { LETTERS_SHOWN, showLetters } from "./dead_letters.js"
-import { $, addressOf, draw, fill, go, keep, make, noteRow, onSubmit, write } from "./dom.js"
+import { $, draw, keep, make, noteRow, onSubmit, write } from "./dom.js"
 import { age, sum, whole } from "./format.js"
 import { action, groupName, operate } from "./group_actions.js"
 import { capital } from "./health.js"
+import { filterIn } from "./letter_selection.js"
 
 const WORKERS_SHOWN = 50
 
 const askGroup = newestOnly()
 let chosen = {} // the values of the address
+let filter = {}
 
 export function open(values) {
+  // Within one group the panel stays, or its form would lose the focus with each search.
+  if (values.group !== chosen.group || values.log !== chosen.log) showGroups()
   chosen = values
+  filter = filterIn(values)
   fill($("find-group"), values)
-  showGroups()
   return refresh(known.cluster)
 }
 
@@ -32,7 +38,7 @@ export async function refresh({ groups }) {
   $("no-leader").hidden = groups !== null
   if (!group) return showGroups(groups?.rows)
   const found = await askGroup("do/group_info", log ? inLog(log) : {}, { body: { group } })
-  if (chosen.group === group) showGroups(found.detail ? undefined : [{ log, ...found, letter_seqs: newestSeqs(found.letter_seqs) }], found)
+  if (chosen.group === group && chosen.log === log) showGroups(found.detail ? undefined : [{ log, ...found, letter_seqs: newestSeqs(found.letter_seqs) }], found)
 }
 
 /**
@@ -57,7 +63,7 @@ function showGroups(found, { detail, options, workers = [] } = {}) {
   draw($("groups"), rows, groupRows)
   write($("about-group"), options ? t`Filters: ${options.filters.join(", ")}. Mode: ${options.mode}. Ack timeout: ${age(options.ack_timeout_s)}.` : capital(detail))
   draw($("workers"), notableFirst(workers).slice(0, WORKERS_SHOWN), workerRows)
-  showLetters(rows)
+  showLetters(rows, filter)
 }
 
 /**
@@ -91,7 +97,7 @@ function workerRows(worker) {
     failuresCell(worker),
   )
   const rows = [row, noteRow(row.cells.length, "soft", whereItRuns(worker))]
-  if (worker.active) rows.push(noteRow(row.cells.length, "", t`is the active worker, and any others are standbys`))
+  if (worker.active) rows.push(noteRow(row.cells.length, "soft leads", t`is the active worker, and any others are standbys`))
   if (worker.failing) rows.push(noteRow(row.cells.length, "soft mark", t`has failed its last ten jobs, so beside a healthy worker it gets one every 5 s`))
   return rows
 }

@@ -1,10 +1,22 @@
 // Finds a group's dead letters, and redrives or drops those that were found. The leader decides what matches a filter.
 import { t } from "../language.js"
 import { READ_TIMEOUT_MS } from "./api.js"
+import { findLetterOf } from "./fate.js"
 import { operate } from "./group_actions.js"
 
 const SEARCH_PAGES_MAX = 500 // of up to 2,000 dead letters and 250 patterns each
 const SEQS_AT_ONCE_MAX = 1000 // as in format/dead_letters.py
+const CONDITIONS = ["pattern", "reason", "topic", "key", "since", "until"]
+
+/**
+ * Returns the filter in the `values` of an address. It has either `message`, the seq of the one message whose dead letter
+ * is wanted, or the arguments of a search, which are also the options of the commands.
+ */
+export function filterIn(values) {
+  if (!values.group) return {}
+  if (values.message) return { message: values.message }
+  return Object.fromEntries(CONDITIONS.filter((name) => values[name]).map((name) => [name, values[name]]))
+}
 
 /**
  * Searches a group's dead letters. Returns the `seqs` that match `filter`, oldest first, and their `patterns` with a
@@ -12,6 +24,7 @@ const SEQS_AT_ONCE_MAX = 1000 // as in format/dead_letters.py
  * aborted.
  */
 export async function findLetters(of, filter, signal) {
+  if (filter.message) return findLetterOf(of, filter.message)
   const seqs = []
   const counts = new Map()
   let after = 0

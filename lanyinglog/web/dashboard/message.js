@@ -1,6 +1,7 @@
 // Shows one message or row: as a line, and in full when that is opened.
+import { addressOf } from "../address.js"
 import { t } from "../language.js"
-import { addressOf, hex, make } from "./dom.js"
+import { hex, make } from "./dom.js"
 import { fateSection } from "./fate.js"
 import { bytes, moment, whole } from "./format.js"
 import { nameSpan, readable } from "./names.js"

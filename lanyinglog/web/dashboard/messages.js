@@ -1,11 +1,12 @@
 // The view of messages: topics by prefix, a page of messages from a time or a seq, or the tail, and a form to publish.
 // Its address has `filter` and `log`, and for a page one of `at` (a time), `seq` and `before` (a seq).
 // With `text` or `until` (a time), it is a search.
+import { addressOf, fill, go } from "../address.js"
 import { t } from "../language.js"
 import { READ_TIMEOUT_MS, headers, inLog, known, newestOnly, rangeOf, request, seqOf } from "./api.js"
 import { command, commandLine } from "./commands.js"
-import { $, addressOf, draw, fill, go, make, onSubmit, setLink, write } from "./dom.js"
-import { clock, whole } from "./format.js"
+import { $, draw, make, onSubmit, setLink, write } from "./dom.js"
+import { clock, localTime, whole } from "./format.js"
 import { capital } from "./health.js"
 import { lostItem, messageItem, noteItem } from "./message.js"
 import { exactName, nameSpan, possibleNames } from "./names.js"
@@ -64,9 +65,6 @@ export function refresh({ logs = [] }) {
  * is no filter.
  */
 const firstFilter = (rights) => (rights.includes(">") ? ">" : (rights.find((filter) => !/^\$|\{/.test(filter)) ?? ">"))
-
-/** Formats `time` for an input field of local times. */
-const localTime = (time) => new Date(Date.parse(time) - 60_000 * new Date(time).getTimezoneOffset()).toJSON()?.slice(0, 19)
 
 /** The first spelling of `typed` that matches a message. */
 async function usedFilter(typed, log) {

@@ -1,7 +1,8 @@
 // The chart of messages per second, and the busiest topics. It counts while any view is open.
+import { addressOf } from "../address.js"
 import { t } from "../language.js"
 import { known, storage } from "./api.js"
-import { $, addressOf, draw, make, write } from "./dom.js"
+import { $, draw, make, write } from "./dom.js"
 import { clock, short, sum, whole } from "./format.js"
 import { nameSpan } from "./names.js"
 

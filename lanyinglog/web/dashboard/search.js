@@ -1,7 +1,8 @@
 // Finds messages by their key or text. Nodes have no index of those, so the page reads the messages, a page at a time.
+import { addressOf } from "../address.js"
 import { t } from "../language.js"
 import { READ_TIMEOUT_MS, request, seqOf } from "./api.js"
-import { $, addressOf, setLink, write } from "./dom.js"
+import { $, setLink, write } from "./dom.js"
 import { whole } from "./format.js"
 import { lostItem, messageItem, noteItem, readableText } from "./message.js"
 import { readable } from "./names.js"

@@ -1,8 +1,9 @@
 // The view of tables. Its address may have `table`, `prefix` and `after`, for a page of rows.
+import { addressOf, fill, go } from "../address.js"
 import { t } from "../language.js"
 import { newestOnly, request } from "./api.js"
 import { command } from "./commands.js"
-import { $, addressOf, draw, fill, go, make, onSubmit, setLink, write } from "./dom.js"
+import { $, draw, make, onSubmit, setLink, write } from "./dom.js"
 import { bytes, whole } from "./format.js"
 import { capital } from "./health.js"
 import { foldedItem, messageDetails, preview } from "./message.js"
@@ -10,22 +11,46 @@ import { exactName, nameSpan } from "./names.js"
 
 const TABLES_SHOWN = 30
 const ROWS_SHOWN = 50
+const PAGES_KEPT_MAX = 1000
 export const REFRESH_MS = 5000
 
 const askRows = newestOnly()
+const previousPages = new Map() // by the address of a page, that of the one before it, because a node scans only forwards
 export const isOfPush = (stat) => stat.table.startsWith("push.")
 
 /** Shows one page of rows, which the node has filtered by the viewer's rights. */
 export async function open({ table, prefix = "", after = "" }) {
   fill($("scan"), { table, prefix })
   refresh()
-  const page = table ? await askRows(`tables/${encodeURIComponent(table)}`, { prefix, after, count: ROWS_SHOWN, linearizable: false }) : {}
+  const page = table ? await readPage(table, { prefix, after }) : {}
   $("rows").replaceChildren(...(page.rows ?? []).map((row) => rowItem(row, table)))
-  setLink($("next-rows"), page.after && addressOf("tables", { table, prefix, after: page.after }))
+  showPageLinks({ table, prefix, after }, page.after)
   if (!table) write($("about-rows"), t`Choose a table to see its rows.`)
   else if (!page.rows) write($("about-rows"), capital(page.detail))
-  else if (page.rows.length || prefix || after) write($("about-rows"), t`Rows on this page: ${page.rows.length}, as of message ${whole.format(page.seq)}.`)
-  else write($("about-rows"), t`No table of this name has a row that you may read.`)
+  else if (page.isTableEmpty) write($("about-rows"), t`No table of this name has a row that you may read.`)
+  else write($("about-rows"), t`Rows on this page: ${page.rows.length}, as of message ${whole.format(page.seq)}.`)
+  $("scan").scrollIntoView({ block: "nearest" })
+}
+
+/** Reads up to `ROWS_SHOWN` rows. If there are none, `isTableEmpty` says that there are none under another prefix either. */
+async function readPage(table, range) {
+  const scan = (query) => askRows(`tables/${encodeURIComponent(table)}`, { ...query, linearizable: false })
+  const isEmpty = ({ rows, after }) => rows?.length === 0 && after === null
+  // A node gives a full page an `after` even if no row follows, so one more row is read.
+  const page = await scan({ ...range, count: ROWS_SHOWN + 1 })
+  if (isEmpty(page)) return { ...page, isTableEmpty: isEmpty(await scan({ count: 1 })) }
+  if (page.rows?.length > ROWS_SHOWN) return { ...page, rows: page.rows.slice(0, ROWS_SHOWN), after: page.rows[ROWS_SHOWN - 1].key }
+  return page
+}
+
+function showPageLinks(values, nextAfter) {
+  const here = addressOf("tables", values)
+  const next = nextAfter && addressOf("tables", { ...values, after: nextAfter })
+  setLink($("first-rows"), values.after && addressOf("tables", { ...values, after: "" }))
+  setLink($("previous-rows"), previousPages.get(here))
+  setLink($("next-rows"), next)
+  if (previousPages.size >= PAGES_KEPT_MAX) previousPages.clear()
+  if (next) previousPages.set(next, here)
 }
 
 /** Shows the application's largest tables, and apart from them those of push. The node keeps their sizes, so this reads no rows. */

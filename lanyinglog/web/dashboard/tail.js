@@ -1,7 +1,8 @@
 // Follows the newest messages as server-sent events.
+import { addressOf } from "../address.js"
 import { t } from "../language.js"
 import { MESSAGE_LENGTH_MAX, headers, inLog, rangeOf, seqOf } from "./api.js"
-import { $, addressOf, setLink, write } from "./dom.js"
+import { $, setLink, write } from "./dom.js"
 import { whole } from "./format.js"
 import { lostItem, messageItem, noteItem } from "./message.js"
 
