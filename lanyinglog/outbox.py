@@ -17,6 +17,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import decode_headers
 from lanyinglog.format.content import MessageKey, Payload, encode_message_key, encode_payload
 from lanyinglog.format.notifications import notification
+from lanyinglog.models.encoding import is_table_class, objects_in
 from lanyinglog.push.outbox import TABLE_NAME, check_outbox_topic
 
 __all__ = ["insert", "notify"]
@@ -39,7 +40,8 @@ def insert(
     ``Session``. The other arguments, and the errors for an invalid message, are those of `lanyinglog.Client.publish`.
     A key must be UTF-8. A ``Session`` is flushed first.
     """
-    _flush(connection)
+    if _flush(connection):
+        _load_expired(connection, payload)
     call = prepare_one(_TRACED, check_outbox_topic(topic), payload, key, headers)
     encoded = call.payloads[0]
     row: dict[str, object] = {"topic": topic}
@@ -95,20 +97,33 @@ def _insert_row(connection: Any, row: Mapping[str, object]) -> None:
         raise TypeError(f"the outbox needs the connection of your transaction, not a {type(connection).__name__}")
 
 
-def _flush(connection: Any) -> None:
-    """Flushes ``connection`` if it is a SQLAlchemy session that is not flushing already.
+def _flush(connection: Any) -> bool:
+    """Flushes ``connection`` if it is a SQLAlchemy session that is not flushing already. Returns whether it did.
 
     A session holds its changes back. They must take their locks before the message takes its id, or the messages of
     two transactions that change one row can be in the other order than their commits. And a new row that
     is the payload gets its id only by the flush.
     """
     if "sqlalchemy" not in _packages_of(connection) or not hasattr(connection, "flush"):
-        return
+        return False
     try:
         _refuse_awaitable(connection.flush())
     except sys.modules["sqlalchemy"].exc.InvalidRequestError as error:
         if "already flushing" not in str(error):  # the caller is a listener, such as one of ``after_flush``
             raise
+        return False
+    return True
+
+
+def _load_expired(session: Any, payload: object) -> None:
+    """Loads the columns that the SQLModel rows in ``payload`` lack. A flush expires those that the database sets, such
+    as a time with ``onupdate``.
+    """
+    for part in objects_in(payload):
+        if is_table_class(type(part)) and part in session:
+            expired = sys.modules["sqlalchemy"].inspect(part).expired_attributes
+            if expired:
+                session.refresh(part, list(expired))
 
 
 def _refuse_awaitable(result: Any) -> Any:

@@ -7,7 +7,7 @@ from uuid import UUID, uuid4
 
 import pytest
 from pydantic import BaseModel, field_serializer, field_validator
-from sqlalchemy import text
+from sqlalchemy import Column, Integer, text
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from lanyinglog import outbox
@@ -40,6 +40,12 @@ class Payment(SQLModel, table=True):
     @classmethod
     def from_cents(cls, price):
         return Decimal(price) / 100 if isinstance(price, int) else price
+
+
+class Ticket(SQLModel, table=True):
+    id: int | None = Field(default=None, primary_key=True)
+    status: str
+    version: int = Field(default=1, sa_column=Column(Integer, onupdate=text("version + 1")))
 
 
 class Placed(BaseModel):
@@ -109,3 +115,14 @@ def test_the_outbox_stores_a_new_row_with_its_id(session):
     outbox.insert(session, "orders", order)
     stored = session.execute(text("SELECT payload_bytes FROM lanyinglog_outbox")).scalar_one()
     assert json.loads(stored)["id"] == 1
+
+
+@pytest.mark.parametrize("around", [lambda row: row, lambda row: {"tickets": [row]}], ids=["alone", "nested"])
+def test_the_outbox_stores_a_changed_row_with_the_values_that_the_database_sets(session, around):
+    session.execute(text("CREATE TABLE lanyinglog_outbox (topic, payload, payload_bytes, headers)"))
+    session.add(ticket := Ticket(status="open"))
+    session.flush()
+    ticket.status = "closed"
+    outbox.insert(session, "tickets", around(ticket))
+    stored = session.execute(text("SELECT coalesce(payload, payload_bytes) FROM lanyinglog_outbox")).scalar_one()
+    assert json.loads(stored) == around({"id": 1, "status": "closed", "version": 2})
