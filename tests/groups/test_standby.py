@@ -104,6 +104,18 @@ async def test_a_handler_that_blocks_its_event_loop_keeps_its_worker_active(auto
         assert await finish_one(at, first, second) is first
 
 
+async def test_a_standby_replaces_a_worker_that_misses_an_ack_timeout_although_it_sends_heartbeats(autojump_clock):
+    async with scene("exclusive") as at:
+        at.options |= {"max_deliver": 0, "backoff_ms": [1_000]}
+        first, second = await at.join(), await at.join()
+        await at.publish(b"k")
+        await first.begin(1)
+        await trio.sleep(TIMEOUT_S + 0.2)
+        first = await at.rejoin(first)
+        await trio.sleep(2)
+        assert (first.handed, second.handed) == ([], [1])
+
+
 async def test_a_reconnect_in_time_changes_nothing(autojump_clock):
     async with scene("exclusive") as at:
         first, second = await at.join(), await at.join()

@@ -156,6 +156,10 @@ def test_an_inactive_row_is_left_out_and_contests_no_token(title, on, off, activ
         ("通知开关", ""),
         ("是否退订", "2"),
         ("account_status", "0"),
+        ("user_active", "false"),
+        ("has_unsubscribed", "true"),
+        ("push_allowed", "false"),
+        ("notification_permission", "denied"),
     ],
 )
 def test_an_unclear_state_is_not_guessed(title, cell):

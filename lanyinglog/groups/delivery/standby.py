@@ -1,8 +1,8 @@
 """Chooses the active worker of an exclusive group. All its other workers are standbys, and get no messages. No I/O.
 
-1. The active worker stays until it has left the group, or is silent and holds no message. So a reconnect changes
-   nothing, and neither does a handler that blocks its event loop within the ack timeout.
-2. The responsive worker that has joined first then takes over. Without one, a silent worker stays active.
+1. The active worker stays until it has left the group, has missed an ack timeout, or is silent and holds no message. So
+   a reconnect changes nothing, and neither does a handler that blocks its event loop within the ack timeout.
+2. The responsive worker that has joined first then takes over. Without one, the active worker stays.
 3. The log records the active worker. A new leader waits for it as long as for the claims of messages.
 
 Connectionless workers are no standbys: they get the next message whenever no other worker holds one.
@@ -39,7 +39,7 @@ class Standbys:
         if active is None:
             if state.active and now < self._awaited_until:
                 return
-        elif not active.is_silent or active.held or active.lent:
+        elif not _has_failed(active):
             return
         standbys = (member for member in state.members.values() if member.is_standby and member.is_responsive)
         successor = next(standbys, None)
@@ -55,3 +55,10 @@ class Standbys:
         self._state.active = id
         self._awaited_until = 0.0
         self._state.acks.open.is_awaited = True
+
+
+def _has_failed(active: Member) -> bool:
+    if active.is_evicted:
+        # Its handler may hang. If it stayed active, it would prefetch the retry, and keep that for ever.
+        return True
+    return active.is_silent and not active.held and not active.lent

@@ -20,9 +20,12 @@ _OFF = (
 _YES, _NO = "t|true|y|yes|on|1|是", "f|false|n|no|off|0|否"
 _OF = "(is|push|device|token|subscription|notifications?|(是否|设备|推送|通知|订阅){1,2})?"
 _FLAG = "(flag|推送|通知|标记|标志)?(1是0否|0否1是)?"
-_DATED = ".*[0-9].*"
+_DATED, _NOTHING = ".*[0-9].*", "(?!)"
 _READINGS = (  # a title, its cells for an active device, and those for an inactive one. The last that fits counts
-    (".*(status|状态)", _ON, "(?!)"),  # it may be the state of something else, so no cell leaves a device out
+    # These three may be the state of something else, so no cell leaves a device out.
+    (".*(status|状态)", _ON, _NOTHING),
+    (f".*({_ON}|allowed|permission)", f"(?!({_NO}|denied|{_OFF})$).*", _NOTHING),
+    (f".*({_OFF})", f"(?!({_YES})$).*", _NOTHING),
     (f"{_OF}({_ON}|允许|接收|开关){_FLAG}", f"{_YES}|开|开启", f"{_NO}|关|关闭"),
     (f"{_OF}({_OFF}|expired){_FLAG}", f"{_NO}|未({_OFF})|", f"{_YES}|已({_OFF})"),
     (f"({_OFF})(at|on|time|date|时间|日期)", "[-0: ]*", _DATED),
