@@ -106,7 +106,7 @@ async def test_a_handler_that_blocks_its_event_loop_keeps_its_worker_active(auto
 
 async def test_a_standby_replaces_a_worker_that_misses_an_ack_timeout_although_it_sends_heartbeats(autojump_clock):
     async with scene("exclusive") as at:
-        at.options |= {"max_deliver": 0, "backoff_ms": [1_000]}
+        at.options |= {"max_deliver": 0, "backoff_ms": [0]}
         first, second = await at.join(), await at.join()
         await at.publish(b"k")
         await first.begin(1)

@@ -25,7 +25,7 @@ _READINGS = (  # a title, its cells for an active device, and those for an inact
     # These three may be the state of something else, so no cell leaves a device out.
     (".*(status|状态)", _ON, _NOTHING),
     (f".*({_ON}|allowed|permission)", f"(?!({_NO}|denied|{_OFF})$).*", _NOTHING),
-    (f".*({_OFF})", f"(?!({_YES})$).*", _NOTHING),
+    (f".*({_OFF})(?<!del)", f"(?!({_YES})$).*", _NOTHING),  # model is no deletion
     (f"{_OF}({_ON}|允许|接收|开关){_FLAG}", f"{_YES}|开|开启", f"{_NO}|关|关闭"),
     (f"{_OF}({_OFF}|expired){_FLAG}", f"{_NO}|未({_OFF})|", f"{_YES}|已({_OFF})"),
     (f"({_OFF})(at|on|time|date|时间|日期)", "[-0: ]*", _DATED),
