@@ -162,16 +162,15 @@ class Cluster:
             f'client_listen = "{_text(addresses.client)}"',
             f'peer_listen = "{_text(addresses.peer)}"',
             f'mqtt_listen = "{_text(addresses.mqtt) if self._has_mqtt else "off"}"',
-            f'web_listen = "{_text(addresses.http) if self._has_http else "off"}"',
             f"web_behind_proxy = {'true' if self.namespaces else 'false'}",
             'cluster = "suite"',
             'secret_file = "../cluster.secret"',
             f"i_accept_an_open_unencrypted_port = {'true' if self.namespaces else 'false'}",
             f"join = {'true' if node.is_joining else 'false'}",
-            "",
-            "[peers]",
-            *(f'{name} = "{_text(member.addresses.peer)}"' for name, member in self.nodes.items()),
         ]
+        if self._has_http:
+            lines.append(f'web_listen = "{_text(addresses.http)}"')
+        lines += ["", "[peers]", *(f'{name} = "{_text(member.addresses.peer)}"' for name, member in self.nodes.items())]
         (node.directory / "node.toml").write_text("\n".join(lines) + "\n")
 
     # ----------------------------------------------------------------------------------------------- start and stop

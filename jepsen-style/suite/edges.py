@@ -74,11 +74,12 @@ class Edges:
             "servers": ["{}:{}".format(*node.addresses.client) for node in self._cluster.nodes.values()],
             "client_listen": "{}:{}".format(*edge.client),
             "mqtt_listen": "{}:{}".format(*edge.mqtt) if self._has_mqtt else "off",
-            "web_listen": "{}:{}".format(*edge.http) if self._has_http else "off",
             "processes": edge.processes,
             "secret_file": "../cluster.secret",
             "i_accept_an_open_unencrypted_port": self._cluster.namespaces is not None,
         }
+        if self._has_http:
+            settings["web_listen"] = "{}:{}".format(*edge.http)
         lines = [f"{key} = {json.dumps(value)}\n" for key, value in settings.items()]
         (edge.directory / "edge.toml").write_text("".join(lines))
 
