@@ -52,6 +52,8 @@ class Parsed(NamedTuple):
     payload: bytes
     key: bytes | None
     headers: Mapping[str, str]
+    has_time: bool
+    """Whether its line has a time, which is ignored."""
 
 
 def to_line(message: Message) -> bytes:
@@ -190,7 +192,7 @@ def from_row(row: object) -> Parsed:
     payload, headers = content_fields(row, "payload")
     if payload is None:
         raise ValueError("it has neither payload nor payload_b64")
-    return Parsed(topic, payload, bytes_field(row, "key"), headers)
+    return Parsed(topic, payload, bytes_field(row, "key"), headers, "time" in row or "timestamp" in row)
 
 
 def content_fields(row: Mapping[str, Any], name: str) -> tuple[bytes | None, Mapping[str, str]]:

@@ -25,7 +25,7 @@ TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 def test_what_is_printed_is_read(payload: bytes, key: bytes | None, headers: dict[str, str]) -> None:
     line = to_line(Message(7, 9, "a.b", key, headers, payload))
     assert line.count(b"\n") == 1
-    assert from_line(line, 1) == ("a.b", payload, key, headers)
+    assert from_line(line, 1) == ("a.b", payload, key, headers, True)
 
 
 def test_a_time_has_its_nanoseconds_as_text() -> None:
@@ -75,6 +75,17 @@ def test_what_is_no_message_is_told(line: bytes, why: str) -> None:
     assert caught.value.message.startswith("line 5 is not a message: ")
     assert why in caught.value.message
     assert "checksum" not in caught.value.advice
+
+
+@pytest.mark.parametrize("more", [(), ("--delay", "1h")], ids=["at once", "delayed"])
+@pytest.mark.parametrize(("field", "warnings"), [("time", 1), ("timestamp", 1), ("seq", 0)])
+def test_publish_says_once_that_it_ignores_the_times_of_its_input(
+    cluster: Cluster, field: str, warnings: int, more: tuple[str, ...]
+) -> None:
+    lines = b'{"payload": "x"}\n' + b'{"payload": "x", "%s": 1}\n' % field.encode() * 3
+    ended = run("publish", "timed", "--json", "-", *more, "--server", cluster.server, stdin=lines)
+    assert (ended.code, ended.rows[0]["acknowledged"]) == (0, 4)
+    assert ended.err.count("time and timestamp are ignored") == warnings
 
 
 def test_a_log_goes_into_another_with_keys_and_headers(cluster: Cluster) -> None:

@@ -174,7 +174,7 @@ class FetchedMessage:
         self._until = until
         self.seq: int = row["seq"]
         self.delivery: str = row["delivery"]
-        self.topic, self.payload, self.key, _ = from_row(row)
+        self.topic, self.payload, self.key, *_ = from_row(row)
 
     @property
     def lost(self) -> bool:
