@@ -16,7 +16,7 @@ from suite import liveness, workloads
 from suite.cluster import Cluster
 from suite.edges import Edges
 from suite.liveness import Pending, Stall
-from suite.message_ids import KEYED, LOG_LANES, MQTT_LANES, ORDERS, PIPELINE, QUEUE, ROOM_LANES, SPREAD
+from suite.message_ids import KEYED, LOG_LANES, MATCHER_LANES, MQTT_LANES, ORDERS, PIPELINE, QUEUE, ROOM_LANES, SPREAD
 from suite.settings import Settings
 
 SPREADING = ("atomic", "mixed")
@@ -26,6 +26,7 @@ GROUPED = {"queue": QUEUE, "pipeline": PIPELINE, "keyed": KEYED, "bank": ORDERS,
 FIRST_LANES = GROUPED | {name: MQTT_LANES[qos] for name, qos in workloads.MQTT.items()}
 FIRST_LANES[workloads.PUSH] = 10_000  # below the lanes that have topics of their own
 FIRST_LANES[workloads.ROOMS] = ROOM_LANES.start
+FIRST_LANES[workloads.MATCHER] = MATCHER_LANES.start
 CONSUMER_PROCESSES = ("consumers-0", "consumers-1")
 """The processes of the group workers. Each pauses now and then, while the other continues."""
 START_S = STOP_S = 40.0

@@ -302,6 +302,23 @@ def _skips_the_last_condition() -> Sequence[Change]:
     return [(ConditionCheck, "_test", all_but_the_last)]
 
 
+# ------------------------------------------------------------------------------------------------------------ matchers
+def _previous_job_is_own() -> Sequence[Change]:
+    """A worker that was replaced and becomes active again does not notice what it has missed."""
+    from lanyinglog.client.consumer.inflight import InflightJobs
+
+    next_job, started = InflightJobs.next_job, {}
+
+    def after_own(self: InflightJobs, *arguments: Any) -> Any:
+        job = next_job(self, *arguments)
+        if job is not None:
+            job.previous_seq = started.get(self, job.previous_seq)
+            started[self] = job.seq
+        return job
+
+    return [(InflightJobs, "next_job", after_own)]
+
+
 # ------------------------------------------------------------------------------------------------------------- pushers
 def _pushers_cache_counts() -> Sequence[Change]:
     """The counts are right only as long as no other pusher takes over the shard."""
@@ -635,6 +652,13 @@ DEFECTS: dict[str, Defect] = {
         workloads=("rooms",),
         edges=2,
         caught_by=["room-refused"],
+    ),
+    "previous-job-is-own": Defect(
+        "a job names its worker's last job as the previous one, although another worker has had some since",
+        (),
+        _previous_job_is_own,
+        workloads=("matcher", "append"),
+        caught_by=["wrong-fill"],
     ),
     "counts-cached": Defect(
         "a pusher keeps the counts for caps in memory",

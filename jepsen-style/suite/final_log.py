@@ -21,6 +21,7 @@ from lanyinglog.machine.state_machine import locate_runs
 from lanyinglog.machine.tokens.access import AUDIT_TOPIC
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.types import Entry, EntryRecord
+from suite import order_book
 from suite.history import TABLES
 from suite.message_ids import identify
 
@@ -73,7 +74,7 @@ class FinalLog:
             self.dead_letters[message.seq] = letter
         elif message.topic == AUDIT_TOPIC or message.topic.startswith(("$push.", "$table.push.")):
             self.reserved_seqs.add(message.seq)
-        elif (table := table_of(message.topic)) in TABLES:
+        elif (table := table_of(message.topic)) in (*TABLES, order_book.TABLE):
             self.reserved_seqs.add(message.seq)
             self.rows.setdefault(table, []).append(Row.of(message))
         if message.topic in PUSH_TOPICS:

@@ -22,6 +22,8 @@ MQTT_LANES = {1: 6 << 11, 2: 7 << 11}
 _MQTT, _MQTT_TOPICS = MQTT_LANES[1], TOPICS + 4
 ORDERS, _ORDERS_TOPIC = 11 << 10, TOPICS + 8
 """The lanes from this one up to those of MQTT publish the orders of the bank."""
+MATCHER_LANES, _MATCHER_TOPIC = range(11_200, ORDERS), TOPICS + 9
+"""They publish the orders for the matchers."""
 ROOM_LANES = range(10_500, 11_000)
 """Each publishes in one of the `ROOMS`."""
 ROOMS, SPEAKER = ("lobby", "7b", "7b.>", "三年级"), "speaker"
@@ -75,6 +77,8 @@ def topic_number(identity: int) -> int:
         return _MQTT_TOPICS + 2 * (lane >= MQTT_LANES[2]) + identity % 2
     if ORDERS <= lane < _MQTT:
         return _ORDERS_TOPIC
+    if lane in MATCHER_LANES:
+        return _MATCHER_TOPIC
     if lane in ROOM_LANES:
         return len(NAMES) + room_number(lane)
     return (lane + (identity if lane >= SPREAD else 0)) % TOPICS
@@ -87,8 +91,9 @@ def mqtt_prefix(qos: int, lane: int = 0) -> str:
 NAMES = tuple(f"suite.{'even' if number % 2 == 0 else 'odd'}.t{number}" for number in range(TOPICS))
 NAMES += ("suite.work.queue", "suite.work.pipeline", "suite.work.results", "suite.work.keyed")
 NAMES += tuple(mqtt_prefix(qos) + last for qos in MQTT_LANES for last in "ab")
-NAMES += ("suite.work.bank",)
+NAMES += ("suite.work.bank", "suite.work.matcher")
 _ALL_NAMES = NAMES + ROOM_TOPICS
+MATCHER_TOPIC = NAMES[_MATCHER_TOPIC]
 GROUPS = {
     "queue.shared": (NAMES[TOPICS], "shared"),
     "queue.key_shared": (NAMES[TOPICS], "key_shared"),

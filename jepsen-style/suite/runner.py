@@ -13,6 +13,7 @@ from __future__ import annotations
 import shutil
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -35,6 +36,7 @@ from suite.faults import ISOLATION, SHIM, SIZED_DISK, TC
 from suite.final_log import UNREADABLE, FinalLog, read
 from suite.history import History, load_logs
 from suite.liveness import Pending
+from suite.matchers import Matchers
 from suite.message_ids import log_name
 from suite.nemesis import FaultRecord, FaultSpec, Nemesis, Skipped
 from suite.network import Network, Proxy
@@ -73,6 +75,8 @@ class Outcome:
     other_histories: dict[str, History] = field(default_factory=dict)
     """Those of the logs besides ``main``, by name. The report's charts and figures are of ``main``."""
     faults: list[FaultRecord] = field(default_factory=list)
+    matcher_faults: Counter[str] | None = None
+    """How often the matchers had each fault. None if they have not run."""
     availability: Availability | None = None
     """None until the faults are over."""
     findings: list[Finding] = field(default_factory=list)
@@ -202,6 +206,9 @@ class Run:
         """Runs workloads and faults concurrently, then heals everything and reads the logs."""
         settings, outcome = self._settings, self._outcome
         pushers = Pushers(settings, cluster, undo) if workloads.PUSH in settings.workloads else None
+        matchers = None
+        if workloads.MATCHER in settings.workloads:
+            matchers = Matchers(settings, cluster, self._edges, undo)
         epoch_ns = time.monotonic_ns()
         nemesis = self._state.nemesis = Nemesis(cluster, network, epoch_ns=epoch_ns)
         nemesis.edges = self._edges
@@ -211,11 +218,15 @@ class Run:
         clients.wait_started()  # on slow cores, the first faults would otherwise meet an idle cluster
         self._run_faults(nemesis, clients)
         self._show_progress("healing")
+        if matchers is not None:
+            matchers.heal()
         self._heal(nemesis)
         files = clients.files if pushers is None else [*clients.files, self._finish_pushers(pushers, nemesis)]
         self._show_progress("reading everything back from every node")
         clients.finish()
         outcome.problems += clients.problems
+        if matchers is not None:
+            self._finish_matchers(matchers, cluster)
         self._edges.stop_all()
         for name in cluster.names:
             cluster.stop(name)
@@ -235,6 +246,13 @@ class Run:
             nemesis.cluster.stalls.append(stall)
         self._outcome.problems += pushers.problems
         return pushers.history_file
+
+    def _finish_matchers(self, matchers: Matchers, cluster: Cluster) -> None:
+        self._show_progress("waiting for the matchers")
+        if stall := matchers.finish():
+            cluster.stalls.append(stall)
+        self._outcome.problems += matchers.problems
+        self._outcome.matcher_faults = matchers.faults
 
     def _run_faults(self, nemesis: Nemesis, clients: ClientPool) -> None:
         """Returns when the faults and the workloads have ended."""

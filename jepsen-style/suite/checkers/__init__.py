@@ -6,7 +6,7 @@ them. A test plants each anomaly in a synthetic history.
 
 from __future__ import annotations
 
-from suite.checkers import bank, consumer_groups, mqtt, push, readers, rooms, rows, writers
+from suite.checkers import bank, consumer_groups, matcher, mqtt, push, readers, rooms, rows, writers
 from suite.checkers.findings import Findings
 from suite.final_log import FinalLog
 from suite.history import History
@@ -15,7 +15,7 @@ from suite.history import History
 def check(history: History, log: FinalLog, findings: Findings | None = None) -> Findings:
     """Runs all checkers, and returns ``findings`` with what they found."""
     findings = findings or Findings()
-    for module in (writers, readers, consumer_groups, push, mqtt, rows, bank, rooms):
+    for module in (writers, readers, consumer_groups, push, mqtt, rows, bank, rooms, matcher):
         for checker in module.CHECKERS:
             checker(history, log, findings)
     return findings

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from suite.checkers import matcher
 from suite.checkers.findings import ANOMALIES
 from suite.report.metrics import PROMISED_OVERLAP_S, PROMISED_S, summary
 from suite.runner import Outcome
@@ -34,6 +35,10 @@ def print_summary(outcome: Outcome) -> None:
             f" {len(outcome.history.pushes):,} pushes and {len(outcome.history.webhooks):,} webhooks arrived;"
             f" {len(outcome.history.pushes - outcome.history.pushes_before_renewal):,} pushes had waited for a quota"
         )
+    if outcome.matcher_faults is not None:
+        suffered = ", ".join(f"{name} {count}" for name, count in outcome.matcher_faults.items())
+        matched = ", ".join(f"{count:,} {name}" for name, count in matcher.counts(outcome.final_log).items())
+        print(f"  matchers ({suffered or 'no faults'}): {matched}")
     takeover = results["takeover_s"]
     if takeover["count"]:
         print(

@@ -28,10 +28,12 @@ if TYPE_CHECKING:
     from suite.client_session import Session
 
 NAMES = ("append", "atomic", "idempotent", "recency", "tail", "replay", "mixed", "queue", "pipeline", "keyed")
-NAMES += ("bank", "register")
+NAMES += ("bank", "register", "matcher")
 """Those that run by default."""
 HTTP = "register"
 """The one that also reads over HTTP. Without it, nodes and edges have no web port."""
+MATCHER = "matcher"
+"""It has processes of its own (`suite.matchers`)."""
 PUSH = "push"
 """It runs only if it is named, because it needs Node.js and two more processes."""
 MQTT = {"mqtt": 1, "mqtt_once": 2}
