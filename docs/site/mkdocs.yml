@@ -42,6 +42,7 @@ nav:
           - docs/delayed-messages.md
           - docs/tables.md
           - docs/conditions.md
+          - docs/record.md
           - docs/outbox.md
           - docs/webhooks.md
       - Chat:

@@ -8,7 +8,7 @@ import re
 import signal
 import subprocess
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -107,32 +107,28 @@ def rows(page: Browser) -> list[list[str]]:
     return found
 
 
-def test_the_trading_desks_add_up_at_every_moment(cluster: Cluster, page: Browser) -> None:
+def test_the_trading_desk_shows_each_fill_once_and_both_matchers(cluster: Cluster, page: Browser) -> None:
     with running(cluster, page, "trading_desk.py", "3") as (market, resume):
         resume()
-        page.wait("document.querySelector('#title')?.textContent === 'All adds up'")
-        page.run("""
-            const title = document.querySelector("#title")
-            window.titles = new Set()
-            new MutationObserver(() => titles.add(title.textContent)).observe(title, { childList: true })
-        """)
         page.wait("document.querySelectorAll('#prices tr').length > 0")
         with cluster.without_leader():
             page.wait("document.querySelector('#more').textContent.startsWith('300 orders, 300 decided')")
-        assert page.value("[...titles]") == ["All adds up"]
-        shown = rows(page)
-    with lanyinglog.sync.connect(cluster.servers) as client:
-        accounts = {row.key: row.json() for row in client.table(market).scan(linearizable=True)}
-    goods = shown[0][1:-1]
-    assert shown[1:8] == [
-        *([name, *(str(one[good]) for good in goods), f"{one['cents'] / 100:,.2f}"] for name, one in accounts.items()),
-        ["all", "120", "120", "120", "12,000.00"],
+    lots, cents = Counter[str](), Counter[str]()
+    log = cluster.read(market)
+    for fill in map(json.loads, log["fills"]):
+        for trader, bought in ((fill["buyer"], fill["lots"]), (fill["seller"], -fill["lots"])):
+            lots[trader] += bought
+            cents[trader] -= bought * fill["price"]
+    matchers = Counter(json.loads(result)["matcher"] for result in log["results"])
+    expected = [
+        ["", "lots", "money"],
+        *([trader, str(lots[trader]), f"{cents[trader] / 100:,.2f}"] for trader in sorted(lots)),
+        ["", "orders"],
+        *([name, str(count)] for name, count in matchers.items()),
     ]
-    results = list(map(json.loads, cluster.read(market)["results"]))
-    for desk, *counts in shown[9:12]:
-        own = [result for result in results if result["desk"] == desk]
-        filled, conflicts = (sum(result[name] for result in own) for name in ("filled", "conflicts"))
-        assert list(map(int, counts)) == [filled, 100 - filled, conflicts]
+    until(lambda: rows(page)[: len(expected)], lambda shown: shown == expected)
+    assert len(matchers) == 2
+    assert page.value("document.querySelector('#title').textContent") == "Each order is decided once"
 
 
 def test_a_customer_sees_each_step_of_their_own_order_once(cluster: Cluster, page: Browser) -> None:

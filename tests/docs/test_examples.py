@@ -9,7 +9,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
@@ -39,6 +39,7 @@ def counted(transaction, topic, *more, **options):
     publish(transaction, topic, *more, **options)
 
 Transaction.publish = counted
+sys.path.insert(0, os.path.dirname(sys.argv[0]))
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
 """Runs a program, and kills from inside it. If the test killed, the program could end first."""
@@ -90,25 +91,12 @@ def payloads(messages: list[lanyinglog.Message]) -> list[Any]:
     return [json.loads(message.payload) for message in messages]
 
 
-def test_the_trading_desks_decide_each_order_once_and_as_a_single_writer_would(cluster: Cluster) -> None:
+def test_the_trading_desk_decides_each_order_once_although_its_matcher_changes(cluster: Cluster) -> None:
     printed, log = run_through_a_crash(cluster, "trading_desk.py", "0", sign="results", middle=100)
     results = payloads(log["results"])
-    assert len(results) == 300 and any(result["conflicts"] for result in results)
-    for desk in ("london", "new-york", "tokyo"):
-        numbers = [order["number"] for order in payloads(log[f"orders.{desk}"])]
-        assert [result["number"] for result in results if result["desk"] == desk] == numbers
-    accounts: dict[str, Counter[str]] = defaultdict(lambda: Counter(barley=20, cocoa=20, coffee=20, cents=2_000_00))
-    for result in results:
-        buyer, seller = accounts[result["buyer"]], accounts[result["seller"]]
-        good, lots, cents = result["good"], result["lots"], result["lots"] * result["price"]
-        assert result["filled"] == (buyer["cents"] >= cents and seller[good] >= lots)
-        if result["filled"]:
-            buyer.update({good: lots, "cents": -cents})
-            seller.subtract({good: lots, "cents": -cents})
-    with lanyinglog.sync.connect(cluster.server) as client:
-        table = client.table(log["results"][0].topic.removesuffix(".results"))
-        assert {row.key: row.json() for row in table.scan(linearizable=True)} == accounts
-    assert "300 decided, 0 twice, 0 wrongly\n6 of 6 accounts" in printed
+    assert [result["order"] for result in results] == [order.seq for order in log["orders"]]
+    assert {result["matcher"] for result in results} == {"london", "tokyo"}
+    assert f"300 orders have 300 results and {len(log['fills'])} fills\nA replay gives the same" in printed
 
 
 def test_the_shop_sends_each_order_once_and_the_dead_letter_too(cluster: Cluster, tmp_path: Path) -> None:

@@ -53,6 +53,7 @@ from lanyinglog.pusher.outbox.table import OutboxTable
 from lanyinglog.pusher.settings import load_pusher_settings
 
 PAGE = (Path(__file__).parents[2] / "docs" / "outbox.md").read_text()
+RECORD = (Path(__file__).parents[2] / "docs" / "record.md").read_text()
 DETAILS = (Path(__file__).parents[2] / "docs" / "reference" / "outbox.md").read_text()
 WAIT_S = 120
 DAY_S = 24 * 3600
@@ -864,38 +865,45 @@ def test_doctor_shows_the_age_of_the_oldest_row_and_misses_a_relay(
 
 # -------------------------------------------------------------------------------------------------- the other direction
 @on_each_database
-def test_the_documented_consumer_writes_each_message_once(shop: Shop, node: Node) -> None:
-    for statement in re.findall(r"```sql\n(.*?)```", PAGE, re.S)[1].strip().splitlines():
+def test_the_documented_projection_has_each_message_once_also_after_a_rebuild(shop: Shop, node: Node) -> None:
+    create, rebuild = re.findall(r"```sql\n(.*?)```", RECORD, re.S)
+    for statement in create.splitlines():
         shop.execute(statement)
     program: dict[str, Any] = {}
-    exec(re.findall(r"```python\n(.*?)```", PAGE, re.S)[1].replace("orders.>", shop.topic), program)
+    exec(re.findall(r"```python\n(.*?)```", RECORD, re.S)[1].replace("market.fills", shop.topic), program)
+    fills = [{"order": 7, "buyer": "ada", "seller": "ben", "lots": lots, "price": 5} for lots in range(4)]
     with lanyinglog.sync.connect(node.server, tls=client_context(node.admin)) as client:
 
         def copy_with(event: str, action: Callable[[], None]) -> None:
             engine = shop.engine.execution_options()  # with listeners of its own
             sql.event.listen(engine, event, lambda connection: action() if next(transactions) == first else None)
             transactions, first = count(), int(event == "begin")  # the read of the position begins one too
-            program["copy_orders"](engine, client, "last")
+            program["copy_fills"](engine, client, "last")
 
         def copy() -> None:
-            program["copy_orders"](shop.engine, client, "last")
+            program["copy_fills"](shop.engine, client, "last")
 
         def crash() -> None:
             raise Killed
 
-        client.publish_many(shop.topic, [{"id": id, "amount": 5} for id in range(3)])
+        client.publish_many(shop.topic, fills[:3])
         with pytest.raises(Killed):
             copy_with("commit", crash)
         shop.engine.dispose()
         copy()
-        client.publish(shop.topic, {"id": 3, "amount": 5})
+        client.publish(shop.topic, fills[3])
         with pytest.raises(RuntimeError, match="another consumer"):
             copy_with("begin", copy)
         copy()
         other = client.publish(f"other-{shop.topic}", b"x")
         copy()
-    assert shop.execute("SELECT place FROM positions")[0][0].startswith(f"{other.seq + 1}@")
-    assert shop.execute("SELECT order_id FROM sales ORDER BY order_id") == [(0,), (1,), (2,), (3,)]
+        assert shop.execute("SELECT place FROM positions")[0][0].startswith(f"{other.seq + 1}@")
+        assert shop.execute("SELECT lots FROM fills ORDER BY lots") == [(0,), (1,), (2,), (3,)]
+        shop.execute("UPDATE fills SET lots = 9")
+        for statement in rebuild.splitlines():
+            shop.execute(statement)
+        copy()
+    assert shop.execute("SELECT lots FROM fills ORDER BY lots") == [(0,), (1,), (2,), (3,)]
 
 
 @pytest.mark.parametrize(

@@ -137,9 +137,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
         "push to annas-phone": OUTPUT,
     },
     "operations.md": {"backup rescue": _RECOVERY, "kept.jsonl": _RECOVERY},
-    "outbox.md": dict.fromkeys(
-        ("import sqlite3", "BEGIN;", "[outbox]", "CREATE TABLE positions", "import text"), _OUTBOX
-    ),
+    "outbox.md": dict.fromkeys(("import sqlite3", "BEGIN;", "[outbox]"), _OUTBOX),
     "permissions.md": {Every("sh"): RunBy("docs/test_production.py")},
     "presence.md": {_PYTHON: _GUIDES},
     "production.md": {Every("python sh"): RunBy("docs/test_production.py")},
@@ -149,6 +147,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
     },
     "python-client.md": {_PYTHON: _CLIENT_DOCS},
     "react.md": {"<LanyingProvider": RunBy("web/test_stores.py")},
+    "record.md": dict.fromkeys(("CREATE TABLE positions", "import text", "DELETE FROM"), _OUTBOX),
     "retention.md": {_PYTHON: _CLIENT_DOCS},
     "reverse-proxy.md": dict.fromkeys(("reverse_proxy", "upstream"), RunBy("docs/test_proxies.py")),
     "rich-notifications.md": {_PYTHON: _GUIDES},
