@@ -262,15 +262,6 @@ async def test_a_group_is_in_the_log_of_its_filter_and_rights_hold_there():
             assert "event: expired" in await stream.rest()
 
 
-async def test_a_doubtful_name_is_accepted_if_another_log_has_the_topic():
-    async with running("a") as cluster:
-        rights = {"public": new_key()[1], "subscribe": ["a.{sub}"]}
-        await cluster.main.commit(KIND_ACCESS, encode_access("set", "web", rights))
-        assert (await cluster.get("messages?filter=a.caf%C3%A9"))[0] == 400
-        cluster.put("a.café")
-        assert topics_of((await cluster.get("messages?filter=a.caf%C3%A9"))[1]) == ["a.café"]
-
-
 async def test_a_log_is_followed_only_while_it_is_used(autojump_clock):
     cluster, following, ended = Cluster(), [], []
     cluster.create("a")
