@@ -20,6 +20,7 @@ from compatibility import (
     program,
     stored_applications,
     stored_campaigns,
+    stored_defaults,
     stored_fates,
     stored_increments,
     stored_operations,
@@ -112,6 +113,7 @@ def write() -> dict[str, bytes]:
                 stored_increments.write(server)
                 notes["own_names"] = publish_own_names(server, program.CLUSTER)
                 notes["traced"] = stored_fates.write(server, client)
+                notes["defaults"] = stored_defaults.write(client)
                 notes["audit"] = stored_operations.audit_trails(client)
                 found = contents(client, last_seq=math.inf)  # first, because entries stay in the wal only briefly
                 stored_services.freeze_second_log(client, until_killed)

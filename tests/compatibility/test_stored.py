@@ -20,7 +20,15 @@ from queue import Queue
 from typing import Any, NamedTuple
 
 import pytest
-from compatibility import stored, stored_applications, stored_fates, stored_operations, stored_services, wire
+from compatibility import (
+    stored,
+    stored_applications,
+    stored_defaults,
+    stored_fates,
+    stored_operations,
+    stored_services,
+    wire,
+)
 from compatibility.facts import RELEASES
 from compatibility.mqtt_wire import Received, mqtt_connected
 from compatibility.program import CLUSTER, PORT_OFFSET
@@ -163,6 +171,8 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
         assert stored.publish_own_names(opened.server, opened.cluster) == seqs and len(set(seqs)) == 2
     if "traced" in opened.notes:
         check_dead_letter(client.log("main"), **opened.notes["traced"])
+    if "defaults" in opened.notes:
+        stored_defaults.check(client.log("main"), **opened.notes["defaults"])
     if "services" in opened.notes:
         check_services(opened, tmp_path / "pusher")
 
