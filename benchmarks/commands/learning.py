@@ -1,6 +1,6 @@
 """``python benchmarks learning DIR``: runs the product's learning code on public data about people's behaviour.
 
-docs/reference/broadcasts.md has the results. None of the data is from notifications, so the figures show that a
+docs/broadcasts.md has the results. None of the data is from notifications, so the figures show that a
 method finds a pattern, and not what a push would cause.
 
 The clicks include the trial and the hold-out group. Each test's rates are first drawn towards their mean, to remove the

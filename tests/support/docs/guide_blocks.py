@@ -67,7 +67,6 @@ _TUTORIAL = RunBy("docs/test_tutorial.py")
 _WEB_APPLICATIONS = "docs/test_web_applications.py"
 
 LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
-    "android-makers.md": {"$ lanyinglog why": OUTPUT},
     "any-backend.md": {
         "go run orders.go": NotRun("Maven would download, and build in the checkout", "docs/test_any_backend.py"),
         "openapi-generator-cli": NotRun("its generators come from package indexes", "web/in_build_tools.py"),
@@ -79,7 +78,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
         "--ca-from": _RECOVERY,
         "/backups/finished": NotRun("it needs nodes of a later release", "cli/test_backup.py"),
     },
-    "broadcasts.md": {_PYTHON: _GUIDES, "held until": OUTPUT, "not known yet": OUTPUT},
+    "broadcasts.md": {_PYTHON: _GUIDES, "not known yet": OUTPUT},
     "concepts.md": {"producers append": NotRun("it is a diagram")},
     "conditions.md": {
         _PYTHON: RunBy("client/test_conditions.py"),
@@ -132,10 +131,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
     },
     "monitoring.md": {"degraded": OUTPUT},
     "mqtt.md": {_PYTHON: _GUIDES, "Backlog MqttHost": NotRun("it needs a Tasmota device")},
-    "notifications.md": {
-        _PYTHON: _GUIDES,
-        "push to annas-phone": OUTPUT,
-    },
+    "notifications.md": {_PYTHON: _GUIDES},
     "operations.md": {"backup rescue": _RECOVERY, "kept.jsonl": _RECOVERY},
     "outbox.md": dict.fromkeys(
         ("import sqlite3", "BEGIN;", "[outbox]", "CREATE TABLE positions", "import text"), _OUTBOX
