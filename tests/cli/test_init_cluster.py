@@ -28,7 +28,7 @@ from lanyinglog.net.address import MQTT_PORT_OFFSET, WEB_PORT_OFFSET
 
 pytestmark = needs("Linux")  # for 127.0.0.2
 
-OUTBOX_PAGE = Path(__file__).parents[2] / "docs" / "reference" / "outbox.md"
+OUTBOX_PAGE = Path(__file__).parents[2] / "docs" / "outbox.md"
 COMMANDS = """
 status --wait 60
 publish orders.eu "17 lots"

@@ -30,7 +30,7 @@ from lanyinglog.cli.local.temporary import TemporaryCluster, temporary_cluster
 from lanyinglog.net.address import MQTT_PORT_OFFSET
 
 WAIT_S = 60
-TESTED_HERE = "broadcasts faq mqtt notifications presence reference/webhooks rich-notifications tokens webhooks zones"
+TESTED_HERE = "broadcasts faq mqtt notifications presence rich-notifications tokens webhooks zones"
 TESTED_ELSEWHERE = {
     "client/test_conditions.py": "conditions",
     "client/test_docs.py": "history logs python-client retention slow-links tables",
@@ -41,7 +41,7 @@ TESTED_ELSEWHERE = {
     "docs/test_security.py": "tls",
     "docs/test_tutorial.py": "rooms tutorial",
     "docs/test_web_applications.py": "testing web-frameworks",
-    "outbox/test_outbox.py": "outbox",
+    "outbox/test_outbox.py": "outbox record",
 }
 WITH_A_CLIENT = """
 import asyncio, lanyinglog
@@ -107,18 +107,17 @@ def test_each_guide_with_python_has_a_test():
     assert all((ROOT / "tests" / file).exists() for file in TESTED_ELSEWHERE)
 
 
-def test_the_answers_of_the_faq_work(cluster, client, capsys):
+def test_the_answers_of_the_faq_work(cluster, client):
     for block in blocks("faq.md"):
         exec(block, {"client": client})
-    assert capsys.readouterr().out == "sold out\n"
-    assert client.count("orders.new") == client.count("sensors.t1") == 1
+    assert client.count("orders.new") == 1
 
     with client.work("billing", "orders.>"):
         pass
     refusal = "the group 'billing' has max_deliver = 10, not 5"
     with pytest.raises(lanyinglog.BadRequest, match=refusal), client.work("billing", max_deliver=5):
         pass
-    (change_group,) = blocks("faq.md", "sh")
+    (change_group,) = re.findall(r"`(lanyinglog group set .*?)`", (ROOT / "docs" / "faq.md").read_text())
     shell(cluster, change_group)
     with client.work("billing", max_deliver=5) as jobs:
         assert jobs.next_job(WAIT_S).json() == {"id": 42}
@@ -213,7 +212,7 @@ def test_paho_gets_its_own_message(cluster):
 def test_the_receiver_verifies_a_webhook(cluster):
     port = free_port(nodes=1)
     add, send, *_ = blocks("webhooks.md", "sh")
-    (receiver,) = blocks("webhooks.md")
+    receiver, _ = blocks("webhooks.md")
     secret = json.loads(shell(cluster, add.replace("8000", str(port))))["secret"]
     command = [sys.executable, "-uc", receiver.replace("8000", str(port))]
     process = cluster.spawn(command, env=os.environ | {"WEBHOOK_SECRET": secret}, stdout=subprocess.PIPE, text=True)
@@ -228,7 +227,7 @@ def test_the_receiver_verifies_a_webhook(cluster):
 
 
 def test_verifying_without_a_library_agrees_with_the_library():
-    (source,) = blocks("reference/webhooks.md")
+    _, source = blocks("webhooks.md")
     names: dict[str, Any] = {}
     exec(source, names)
     secret, now = "whsec_c2VjcmV0", datetime.now(UTC)

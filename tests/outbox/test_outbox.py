@@ -57,7 +57,6 @@ from lanyinglog.pusher.settings import load_pusher_settings
 
 PAGE = (Path(__file__).parents[2] / "docs" / "outbox.md").read_text()
 RECORD = (Path(__file__).parents[2] / "docs" / "record.md").read_text()
-DETAILS = (Path(__file__).parents[2] / "docs" / "reference" / "outbox.md").read_text()
 WAIT_S = 120
 DAY_S = 24 * 3600
 SERVERS = {"postgresql": "PostgreSQL", "mariadb": "MariaDB", "mysql": "MySQL"}
@@ -909,7 +908,7 @@ def test_the_manual_from_init_to_doctor(node: Node, tmp_path: Path, monkeypatch:
             assert [one.json() for one in messages] == [{"id": 42}] * 2
     assert relay.returncode == 0
     samples = {one.name: one.value for family in families for one in family.samples if "_outbox_" in one.name}
-    documented = re.findall(r"^\| `(lanyinglog_outbox_\w+)`", DETAILS, re.M)
+    documented = re.findall(r"^\| `(lanyinglog_outbox_\w+)`", PAGE, re.M)
     assert samples == dict(zip(documented, (0, 1, 4, 0), strict=True))
     (finding,) = [one for one in node.run("doctor").rows if one["check"] == "outbox" and url[-100:] in one["found"]]
     assert not finding["ok"] and finding["found"].endswith("rows set aside: 1")

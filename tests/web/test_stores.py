@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+import textwrap
 from functools import cache
 from pathlib import Path
 
 import pytest
-from support.docs.guide_blocks import DOCS, select
+from support.docs.guide_blocks import DOCS, Every, select
 from web.node import needs_node, start
 
 CLAIMS = [
@@ -35,5 +36,7 @@ def test_the_stores(script: str, claim: str) -> None:
 
 
 def test_the_guide_shows_the_example_as_it_is() -> None:
-    (block,) = select("react.md", "<LanyingProvider")
-    assert block.code == (DOCS / "examples/react_classroom/Classroom.tsx").read_text()
+    provider, hooks = select("react.md", Every("tsx"))
+    example = (DOCS / "examples/react_classroom/Classroom.tsx").read_text()
+    assert provider.code in example
+    assert textwrap.indent(hooks.code, "  ") in example

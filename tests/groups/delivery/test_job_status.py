@@ -106,7 +106,7 @@ def test_a_settled_message_is_acknowledged_only_if_nothing_else_is_possible(
 
 
 def test_the_reference_and_the_dashboard_have_every_code():
-    page = (ROOT / "docs/reference/message-states.md").read_text()
+    page = (ROOT / "docs/message-fate.md").read_text()
     assert re.findall(r"^\| `(\w+)` \| `(\w+)` \|", page, re.M) == [(state, why) for why, (state, _) in WHY.items()]
     script = (ROOT / "lanyinglog/web/dashboard/fate.js").read_text()
     assert re.findall(r"^  (\w+): t`(.*)`,", script, re.M) == [(why, meaning) for why, (_, meaning) in WHY.items()]

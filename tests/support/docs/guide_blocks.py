@@ -108,7 +108,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
         "pip install fastapi": NotRun(_PACKAGE_INDEX, "docs/test_production.py"),
         "pip install flask": NotRun(_PACKAGE_INDEX, _WEB_APPLICATIONS),
     },
-    "faq.md": {Every("python sh"): _GUIDES, "may not publish": OUTPUT},
+    "faq.md": {_PYTHON: _GUIDES, "may not publish": OUTPUT},
     "history.md": {_PYTHON: _CLIENT_DOCS, "lanyinglog history": RunBy("client/test_history.py"), '"counts"': OUTPUT},
     "installing.md": {"python3 -m venv": NotRun(_PACKAGE_INDEX), "py -m venv": NotRun("it needs Windows")},
     "java-client.md": {
@@ -146,7 +146,11 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
         "entry-points": NotRun("it is a part of a package's metadata", "cli/test_provider_commands.py"),
     },
     "python-client.md": {_PYTHON: _CLIENT_DOCS},
-    "react.md": {"<LanyingProvider": RunBy("web/test_stores.py")},
+    "react.md": {
+        Every("tsx"): RunBy("web/test_stores.py"),
+        'from "vue"': NotRun("it needs Vue"),
+        "platform: wx": NotRun("it needs WeChat"),
+    },
     "record.md": dict.fromkeys(("CREATE TABLE positions", "import text", "DELETE FROM"), _OUTBOX),
     "retention.md": {_PYTHON: _CLIENT_DOCS},
     "reverse-proxy.md": dict.fromkeys(("reverse_proxy", "upstream"), RunBy("docs/test_proxies.py")),
