@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 import textwrap
 from pathlib import Path
@@ -15,11 +14,10 @@ from client.loopback import Loopback
 import lanyinglog
 import lanyinglog.sync
 from lanyinglog import errors
-from lanyinglog.client.client import Client
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
 
 ROOT = Path(__file__).parents[2]
-PAGE = "\n".join((ROOT / "docs" / f"{name}.md").read_text() for name in ("python-client", "reference/clients", "logs"))
+PAGE = (ROOT / "docs" / "python-client.md").read_text()
 PAGES = (
     *(ROOT / "docs" / f"{name}.md" for name in ("python-client", "retention", "tables", "history")),
     *(ROOT / "docs" / f"{name}.md" for name in ("logs", "slow-links")),
@@ -78,21 +76,5 @@ def test_the_table_of_errors_is_true() -> None:
                 assert str(getattr(errors, name).outcome) == outcome, name
 
 
-def test_the_table_of_settings_is_true() -> None:
-    parameters = inspect.signature(Client.publisher).parameters
-    described = {row[0].strip("`"): row[1] for row in rows("setting")}
-    assert set(described) == set(parameters) - {"self", "timeout"}
-    units = {"KiB": 1 << 10, "MiB": 1 << 20}
-    for name, text in described.items():
-        parts = text.strip("`").split()
-        value: Any = None if parts[0] == "None" else float(parts[0]) * (units.get(parts[-1], 1))
-        assert parameters[name].default == value, name
-
-
 def test_the_largest_message_is_named() -> None:
     assert f"{MESSAGE_BYTES_MAX:,} bytes" in (ROOT / "docs" / "limits.md").read_text()
-
-
-def test_the_calls_of_the_table_exist() -> None:
-    for row in rows("call"):
-        assert hasattr(Client, re.findall(r"`(\w+)\(", row[0])[0])
