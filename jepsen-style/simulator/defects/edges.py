@@ -92,7 +92,7 @@ def edges_deny_what_they_sent() -> Sequence[Change]:
     caught_by=["the newest seq is recent"],
 )
 def edges_know_the_newest() -> Sequence[Change]:
-    async def own(self: RemoteProposer) -> int:
+    async def own(self: RemoteProposer, witness: object = None) -> int:
         return self._reader.last_seq
 
     return [(RemoteProposer, "newest_seq", own)]
