@@ -48,7 +48,6 @@ RECEIVED = Fence.received
 DEFECTS = {
     "a timeout does not make the worker rejoin": (Member, "evict", lambda _: None),
     "a redelivery overtakes the confirmation": (Fence, "received", _keeps_sending),
-    "a resent failure counts": (Fence, "may_repeat", property(lambda _: set(), lambda *_: None)),
 }
 
 
@@ -58,3 +57,19 @@ def test_the_simulation_catches_a_defect_in_the_fence(defect: str, monkeypatch: 
     with pytest.raises(AssertionError):
         for seed in range(5, 200):
             ProtocolSimulation(Mode.SHARED, seed, late=True).run_to_the_end()
+
+
+def _fail_often_and_rejoin(seed: int) -> None:
+    sim = ProtocolSimulation(Mode.SHARED, seed, late=False)
+    sim.shares = (1, 1, 0, 0)
+    sim.go_on(25, (sim.hang_up, sim.another_leader))
+
+
+def test_the_simulation_catches_a_resent_failure_that_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The usual mix of outcomes and faults shows this defect in less than one run of a hundred."""
+    with monkeypatch.context() as planted:
+        planted.setattr(Fence, "may_repeat", property(lambda _: set(), lambda *_: None))
+        with pytest.raises(AssertionError, match="has counted twice"):
+            for seed in range(200):
+                _fail_often_and_rejoin(seed)
+    _fail_often_and_rejoin(seed)
