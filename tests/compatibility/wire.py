@@ -229,13 +229,15 @@ def application_frames(node: str) -> Facts:
 
 
 def operation_frames(node: str) -> Facts:
-    """The frames of the archiver, the audit trail and rows that expire, and a seed for a mini program."""
+    """The frames of the archiver, the audit trail, rows that expire and erasure, and a seed for a mini program."""
     facts: Facts = {}
     with connected(node, facts, features=["ask", "entries", "seed"]) as (connection, _):
         operations: Mapping[str, Mapping[str, Any]] = {
             "table_set": {"table": "wire", "max_age_s": 86_400},
             "announce": {"change": "table_drop", "name": "wire"},
             "audit": {"after": 1, "since": 1},
+            "retained_purge": {"filter": "nothing", "number": 1, "of_log": "main"},
+            "delayed_forget": {"user": "nobody"},
         }
         for verb, arguments in operations.items():
             header = {"verb": verb, "arguments": arguments, "by": "anna", "address": "127.0.0.1:1"}
