@@ -23,6 +23,7 @@ class AdminClient:
         self._cluster = cluster
         self._env = cluster.env
         self._ticket: Ticket | None = None
+        self._asked: LogCore | None = None
 
     def begin(self) -> None:
         """Schedules the requests that the plan calls for."""
@@ -42,9 +43,15 @@ class AdminClient:
     def _configure_retention(self) -> None:
         if self._ticket is not None and isinstance(self._ticket.result, Stored):
             return
-        if self._ticket is None or self._ticket.result is not None:
-            self._ticket = self.submit(lambda core, now: core.configure(self._retention_limits, now)) or self._ticket
+        # A node that has stopped never answers.
+        is_running = any(node.runs and node.core is self._asked for node in self._cluster.nodes.values())
+        if self._ticket is None or self._ticket.result is not None or not is_running:
+            self._ticket = self.submit(self._ask_for_retention)
         self._env.scheduler.after(0.3, self._configure_retention)
+
+    def _ask_for_retention(self, core: LogCore, now: float) -> Ticket:
+        self._asked = core
+        return core.configure(self._retention_limits, now)
 
     def _purge(self) -> None:
         """Requests purges for as long as faults last. In plans without ``purges`` they match no topic, and stand for a
