@@ -140,8 +140,8 @@ def test_the_dashboard_guides_token_lists_clients_as_the_empty_view_says(cluster
     add_key, _ = opening.splitlines()  # the second line starts a browser, at a reverse proxy
     shell(cluster, add_key)
     with Browser(tmp_path / "browser", f"{cluster.web}/#/clients") as page:
-        page.wait("document.querySelector('#key-command code')?.checkVisibility()")
-        shown = page.value("document.querySelector('#key-command code').textContent")
+        page.wait("document.querySelector('#admin-token code')?.checkVisibility()")
+        shown = page.value("document.querySelector('#admin-token code').textContent")
         assert shlex.split(shown) == [*shlex.split(admin.splitlines()[0]), "--server", cluster.servers]
         *_, token = shell(cluster, admin).split()
         page.open(f"{cluster.web}/#token={token}")

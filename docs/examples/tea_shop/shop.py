@@ -13,7 +13,7 @@ import lanyinglog
 
 @asynccontextmanager
 async def lifespan(app):
-    async with lanyinglog.connect(**lanyinglog.from_environment()) as log:
+    async with lanyinglog.connect(**lanyinglog.from_environment(), timeout=10, fail_fast_after=5) as log:
         yield {"log": log}
 
 
@@ -41,7 +41,9 @@ async def place(id: UUID, choice: Choice, request: Request) -> Order:
         earlier = await log.table("tea.orders").get(str(id))
         if earlier is None:
             raise HTTPException(409, f"there is not enough {order.tea} left") from None
-        return earlier.json(Order)
+        order = earlier.json(Order)
+        if (order.tea, order.cups) != (choice.tea, choice.cups):
+            raise HTTPException(422, "another order has this id") from None
     return order
 
 

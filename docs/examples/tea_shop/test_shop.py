@@ -27,6 +27,7 @@ def test_orders_are_numbered_until_the_tea_is_sold_out(web):
 def test_a_repeated_request_orders_once(web, lanyinglog_client):
     url = f"/orders/{uuid4()}"
     assert web.put(url, json=TWO_CUPS).json() == web.put(url, json=TWO_CUPS).json()
+    assert web.put(url, json={"tea": "oolong", "cups": 1}).status_code == 422
     assert lanyinglog_client.table("tea.stock").get("oolong").json() == 3
 
 
