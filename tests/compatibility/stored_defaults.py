@@ -15,7 +15,7 @@ def write(client):
     finished, _ = client.publish_many(GROUP, [b"finished", b"waiting"])
     with client.work(GROUP, GROUP, mode="exclusive") as jobs:
         next(jobs).ack()
-    client.ask("key_set", key="cert:operator", full=True, by="recorder")
+    client.ask("key_set", key="cert:operator", public="certificate", full=True, by="recorder")
     return {"keyed": keyed.first_seq, "finished": finished.seq}
 
 

@@ -155,7 +155,8 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
     for log, recorded in {"main": opened.contents, **opened.contents.get("logs", {})}.items():
         until(lambda log=log: client.log(log).log_info()["level"] >= HOLD_SINCE, what=f"{log} has its new level")
         for name, group in recorded.get("groups", {}).items():
-            group["options"]["hold"] |= not name.startswith("push.")
+            if "defaults" not in opened.notes:  # the log was below that level
+                group["options"]["hold"] |= not name.startswith("push.")
     assert known_part(stored.contents(client, last_seq=opened.last_seq), opened.contents) == opened.contents
     newest = client.publish("after", b"the upgrade")
     assert newest.seq > opened.last_seq
