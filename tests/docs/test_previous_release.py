@@ -19,15 +19,7 @@ from support.prerequisites import needs
 from lanyinglog import __version__
 
 pytestmark = needs("the repository's history")
-STEPS = {
-    "A time to send at needs a zone": ("docs/examples/shop.py", "at=datetime.now()", "at=datetime.now().astimezone()"),
-    "Adding a member without a role": ("tests/docs/test_react.py", 'add("7b", "ben")', 'add("7b", "ben", role="")'),
-    "The fixtures redirect every address": (
-        "tests/docs/test_web_applications.py",
-        "def test_another_address_is_kept",
-        "@pytest.mark.lanyinglog(redirect=False)\ndef test_another_address_is_kept",
-    ),
-}
+STEPS = {}
 """By the words of a row in the changelog, the file of the release that needs its step, and the old and the new text."""
 
 
