@@ -1,17 +1,13 @@
-"""An index from each idempotency key to the producer that has stored a batch under it.
+"""What a log keeps of an idempotency key, and the error for one that is reused.
 
 A producer's id is the hash of a key and the batch's content, so the table of producers recognises an exact retry by
-itself. This index finds the first batch when a key comes again with other content. It is derived from the producers'
-rows, and so is not stored.
+itself. The producer's row also has the key, by which the table finds the first batch when other content follows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from datetime import UTC, datetime
 from hashlib import sha256
-
-from sortedcontainers import SortedList
 
 from lanyinglog.errors import KeyReused
 from lanyinglog.format.owners import END_USER, key_and_user
@@ -38,24 +34,3 @@ def reused(first: Stored) -> KeyReused:
         what = f"a delayed message for {datetime.fromtimestamp(first.first_seq // 10**9, UTC):%Y-%m-%dT%H:%M:%SZ}"
         hint = None
     return KeyReused(f"this idempotency key is already stored with other content, as {what}", hint=hint)
-
-
-class ProducersByKey:
-    """Maps `scoped` keys to the keys of producers' rows. Each pair is one `bytes` object in a sorted list, for the
-    reasons that `packed_rows` gives.
-    """
-
-    def __init__(self, pairs: Iterable[bytes] = ()) -> None:
-        self._pairs = SortedList(pairs)
-
-    def producer_of(self, key: bytes) -> bytes | None:
-        pair: bytes = next(self._pairs.irange(key), b"")
-        if not pair.startswith(key):
-            return None
-        return pair[KEPT_BYTES:]
-
-    def add(self, key: bytes, producer: bytes) -> None:
-        self._pairs.add(key + producer)
-
-    def remove(self, key: bytes, producer: bytes) -> None:
-        self._pairs.remove(key + producer)

@@ -1,10 +1,7 @@
 """Holds many small rows in little memory, by key and in the order of a time that each row contains.
 
-Each row is one `bytes` object, a *record*: the length of its key, its key and its value. That is about 100 bytes for a
-producer, a third of what objects in a dict take. The garbage collector does not track bytes. All lists are short, so no
-change stalls the process as the resizing of a large dict does.
-
-By time, the records are only divided into *parts*. A part is sorted when it is read, which keeps a start short.
+Each row is one record of a `packed_map`. By time, the same records are only divided into *parts*. A part is sorted when
+it is read, which keeps a start short.
 """
 
 from __future__ import annotations
@@ -14,10 +11,9 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 
-from sortedcontainers import SortedList
+from lanyinglog.machine.packed_map import PackedMap, key_in, record_of, value_in
 
 PART_ROWS = 1_024
-_LENGTHS = [bytes([length]) for length in range(256)]
 
 
 class PackedRows:
@@ -29,7 +25,7 @@ class PackedRows:
         self._time_of = time_of
         records, times = [], array("d")  # rounding keeps the order, which is all that parts need
         for time, key, value in rows:
-            records.append(_LENGTHS[len(key)] + key + value)
+            records.append(record_of(key, value))
             times.append(time)
         self._newest = max(times, default=-math.inf)
         self._bounds = bounds = sorted(times[::PART_ROWS])  # the times at which all parts but the first begin
@@ -37,7 +33,7 @@ class PackedRows:
         for rounded, record in zip(times, records, strict=True):
             self._parts[bisect_right(bounds, rounded)].append(record)
         self._sorted_part: list[bytes] | None = None
-        self._by_key = SortedList(records)
+        self._by_key = PackedMap(records)
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -46,32 +42,28 @@ class PackedRows:
         """The keys, earliest first."""
         for part in filter(None, self._parts):
             if part is not self._sorted_part:
-                part.sort(key=lambda record: self._time_of(record[1 + record[0] :]))
+                part.sort(key=lambda record: self._time_of(value_in(record)))
                 self._sorted_part = part
             for record in part:
-                yield record[1 : 1 + record[0]]
+                yield key_in(record)
 
     def add(self, time: int, key: bytes, value: bytes) -> None:
         """Adds a row. ``key`` must be new, and ``time`` should be the latest."""
-        record, rounded = _LENGTHS[len(key)] + key + value, float(time)
+        rounded = float(time)
         if rounded > self._newest:
             self._newest = rounded
             if len(self._parts[-1]) >= PART_ROWS:
                 self._bounds.append(rounded)
                 self._parts.append([])
-        self._parts[bisect_right(self._bounds, rounded)].append(record)
-        self._by_key.add(record)
+        self._parts[bisect_right(self._bounds, rounded)].append(self._by_key.add(key, value))
 
     def get(self, key: bytes) -> bytes | None:
-        start = _LENGTHS[len(key)] + key
-        record: bytes = next(self._by_key.irange(start), b"")
-        return record[len(start) :] if record.startswith(start) else None
+        return self._by_key.get(key)
 
     def pop(self, key: bytes) -> bytes | None:
-        if (value := self.get(key)) is not None:
-            record, at = _LENGTHS[len(key)] + key + value, bisect_right(self._bounds, float(self._time_of(value)))
-            self._by_key.remove(record)
-            self._parts[at].remove(record)
+        if (value := self._by_key.get(key)) is not None:
+            at = bisect_right(self._bounds, float(self._time_of(value)))
+            self._parts[at].remove(self._by_key.remove(key, value))
             if not self._parts[at] and at < len(self._bounds):
                 del self._parts[at], self._bounds[at]
         return value

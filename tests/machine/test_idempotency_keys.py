@@ -108,6 +108,7 @@ def test_a_key_takes_less_memory_than_its_producer(monkeypatch):
         for seq in range(10**6, 10**6 + 100):
             id = seq.to_bytes(16, "little")
             table.accept(id, 1, Stored(seq, 1, 10**18 + seq), KEYS_SINCE, "", id if has_keys else None)
-        return sum(map(sys.getsizeof, [*table._older._by_key, *table._keys._pairs]))
+        buckets = [*table._older._by_key._buckets.values(), *table._keys._buckets.values()]
+        return sum(sys.getsizeof(record) for bucket in buckets for record in bucket)
 
     assert size(True) < 2 * size(False)

@@ -114,7 +114,11 @@ def test_a_user_with_ever_new_producers_evicts_its_own_alike_on_all_nodes(monkey
     for log in (steady, restarting):
         assert log.apply(KIND_BATCH, of_backend).duplicate and log.apply(KIND_BATCH, sent[-1]).duplicate
         assert (len(log.machine.producers), log.machine.producers.held) == (6, {ANNA: 5})
-    assert list(steady.restarted().producers._older._by_key) == list(restarting.restarted().producers._older._by_key)
+    assert rows_of(steady.restarted().producers) == rows_of(restarting.restarted().producers)
+
+
+def rows_of(table):
+    return [(key, table._get(key)) for key in table]
 
 
 def test_evicting_a_users_producer_costs_the_same_in_a_table_of_ten_times_the_size(monkeypatch) -> None:

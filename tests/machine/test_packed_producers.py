@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import random
 import sys
+from unittest.mock import patch
+
+from hypothesis import given
+from hypothesis import strategies as st
 
 from lanyinglog.format.levels import OWNERS_SINCE
 from lanyinglog.format.results import Stored
-from lanyinglog.machine import packed_rows, producers
+from lanyinglog.machine import packed_map, packed_rows, producers
 
 
 def history(*, reloads: bool) -> list[object]:
@@ -38,6 +42,25 @@ def test_packing_and_reloading_change_no_verdict_row_or_eviction(monkeypatch) ->
     monkeypatch.setattr(producers, "RECENT_MAX", 3)
     monkeypatch.setattr(packed_rows, "PART_ROWS", 4)
     assert history(reloads=False) == unpacked == history(reloads=True)
+
+
+SHORT = st.lists(st.sampled_from([0, 1, 255]), max_size=3).map(bytes)
+"""Many of these begin with each other."""
+
+
+@given(st.dictionaries(SHORT, SHORT), st.lists(st.tuples(SHORT, SHORT)))
+def test_a_packed_map_has_the_pairs_of_a_dict(model, changes) -> None:
+    with patch.object(packed_map, "BUCKETS", 2):
+        packed = packed_map.PackedMap(packed_map.record_of(*pair) for pair in model.items())
+        for key, value in changes:
+            assert packed.get(key) == model.get(key)
+            if key in model:
+                packed.remove(key, model.pop(key))
+            else:
+                packed.add(key, value)
+                model[key] = value
+        assert len(packed) == len(model)
+        assert {key: packed.get(key) for key in model} == model
 
 
 def test_an_idempotency_key_takes_one_allocation(monkeypatch) -> None:

@@ -8,7 +8,7 @@ from lanyinglog.client.producer import standalone
 from lanyinglog.client.producer.ids import key_id
 from lanyinglog.format.batch import RunParts
 from lanyinglog.machine import producers
-from lanyinglog.machine.idempotency_keys import ProducersByKey
+from lanyinglog.machine.packed_map import PackedMap
 from simulator.defects import Change, defect
 
 
@@ -19,10 +19,10 @@ def keys_take_other_content() -> Sequence[Change]:
 
 @defect("a restart forgets which batch a key has", caught_by=["a key is stored once", "state-machine safety"])
 def keys_are_not_loaded() -> Sequence[Change]:
-    def empty(pairs: Iterable[bytes] = ()) -> ProducersByKey:
-        return ProducersByKey()
+    def empty(records: Iterable[bytes] = ()) -> PackedMap:
+        return PackedMap()
 
-    return [(producers, "ProducersByKey", empty)]
+    return [(producers, "PackedMap", empty)]
 
 
 @defect("other content under a key is acknowledged, and dropped", caught_by=["P2 ack"])
