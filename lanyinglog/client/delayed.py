@@ -17,7 +17,7 @@ from lanyinglog.client.producer.ids import key_id
 from lanyinglog.client.requests import calls, operations
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, KeyReused
-from lanyinglog.format.batch import encode_batch, encode_identity, encoded_with_owner
+from lanyinglog.format.batch import encode_batch, encode_identity
 from lanyinglog.format.delayed import check_delayed_id
 from lanyinglog.format.per_log import in_log
 from lanyinglog.format.topics import check_filter
@@ -99,7 +99,7 @@ async def schedule(
         digest = sha256(about + encode_identity(identity)).digest()
         producer, id = digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
         idempotency_key = key_id(name)
-    batch = encoded_with_owner(encode_batch(producer, 1, runs), owner)
+    batch = encode_batch(producer, 1, runs, owner=owner)
     request = Delay(id, batch, when.due, when.delay, servers.log, idempotency_key)
     acked = await calls.store(servers, request, timeout=timeout)
     if acked.duplicate and name is not None:

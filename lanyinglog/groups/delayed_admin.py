@@ -13,7 +13,7 @@ import trio
 from sortedcontainers import SortedList
 
 from lanyinglog.errors import Busy, Forbidden
-from lanyinglog.format.batch import SkimmedRun, encode_batch, encoded_with_owner, parse_batch, skim_batch
+from lanyinglog.format.batch import SkimmedRun, encode_batch, parse_batch, skim_batch
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.delayed import CancelOutcome, split_delayed_id
 from lanyinglog.format.message_limits import expanded_bytes
@@ -216,7 +216,7 @@ def _without_notifications(batch: bytes, key: bytes) -> bytes | None:
             runs.append(run.picked(others))
     if not runs:
         return None
-    return encoded_with_owner(encode_batch(parsed.producer, parsed.number, runs), parsed.sender)
+    return encode_batch(parsed.producer, parsed.number, runs, owner=parsed.sender)
 
 
 def _user_checksum(key: bytes) -> bytes:

@@ -471,3 +471,14 @@ def test_the_paths_for_one_message_agree_with_the_general_ones(messages, changes
     parsed = parse_batch(encode_batch(PRODUCER, 1, [run]))
     all_unchecked = structs.replace(parsed, unchecked=parsed.runs)
     assert outcome(lambda: check_messages(parsed)) == outcome(lambda: check_messages(all_unchecked))
+
+
+@pytest.mark.parametrize("conditions", [b"", b"any bytes"])
+@pytest.mark.parametrize("owner", ["token:web:anna", "token:web:李娜"])
+def test_a_batch_is_the_same_whether_it_gets_its_owner_at_once_or_later(owner, conditions):
+    runs = [batch_format.encode_in_parts(topic, [b"tea"]) for topic in ("a", "b")]
+    owned = encode_batch(bytes(16), 1, runs, conditions=conditions, owner=owner)
+    parsed = parse_batch(owned)
+    assert (parsed.sender, parsed.conditions) == (owner, conditions)
+    plain = parse_batch(encode_batch(bytes(16), 1, runs, conditions=conditions))
+    assert batch_format.with_owner(plain, owner).encoded == owned

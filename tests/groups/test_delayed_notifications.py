@@ -13,7 +13,7 @@ from support.encoded_runs import OutgoingMessage, encode_run
 from support.log_cluster import log_cluster
 
 from lanyinglog.errors import Forbidden
-from lanyinglog.format.batch import encode_batch, encoded_with_owner, parse_batch
+from lanyinglog.format.batch import encode_batch, parse_batch
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.notifications import NOTIFY_TOPIC, user_key
 from lanyinglog.groups import delayed_admin
@@ -58,7 +58,7 @@ async def test_users_who_are_forgotten_at_once_leave_a_batch_with_its_other_mess
         return encode_run(topic, [OutgoingMessage(b"{}", key=key) for key in keys])
 
     runs = [run_of("orders", b"anna"), run_of(NOTIFY_TOPIC, b"anna", b"cleo", b"ben"), run_of(NOTIFY_TOPIC, b"anna")]
-    batch, key = encoded_with_owner(encode_batch(os.urandom(16), 1, runs), "token:web:dora"), KEY.pack(DUE_NS, 1)
+    batch, key = encode_batch(os.urandom(16), 1, runs, owner="token:web:dora"), KEY.pack(DUE_NS, 1)
     async with log_cluster(1) as cluster:
         service = cluster.leader.service
         admin = delayed_admin.DelayedAdmin(service, mock.AsyncMock())

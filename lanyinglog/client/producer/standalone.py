@@ -14,7 +14,7 @@ from lanyinglog.client import conditions as conditional
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.batching import BatchItem, BatchOptions, Source, prepare_batch, with_sorted_headers
 from lanyinglog.client.producer.ids import key_id, once_id
-from lanyinglog.format.batch import RunParts, check_runs, encode_batch, encoded_with_owner
+from lanyinglog.format.batch import RunParts, check_runs, encode_batch
 from lanyinglog.format.conditions import Attempt, Requirement
 from lanyinglog.wire.requests import Publish
 
@@ -44,8 +44,8 @@ class StandaloneBatch:
         conditions = b""
         if self.conditions:
             conditions = conditional.encode(self.conditions, servers, len(self.runs), self.attempt)
-        encoded = encode_batch(self.producer, self.number, self.runs, conditions=conditions)
-        return Publish(encoded_with_owner(encoded, self.owner), servers.log, self.idempotency_key)
+        encoded = encode_batch(self.producer, self.number, self.runs, conditions=conditions, owner=self.owner)
+        return Publish(encoded, servers.log, self.idempotency_key)
 
     def explaining(self, servers: Servers) -> AbstractContextManager[None]:
         """Gives a refusal in its block the condition that did not hold."""
