@@ -9,6 +9,7 @@ from datetime import datetime
 from hashlib import sha256
 from typing import NamedTuple
 
+from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import nanoseconds
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.discovery import Servers
@@ -130,7 +131,7 @@ async def pending(
         return limit is None or len(rows) < limit
 
     if filter is not None:
-        filter = check_filter(filter)
+        refuse_mqtt_wildcards(check_filter(filter))
     arguments = {"filter": filter, "after": after}
     found = await operations.ask(logs, log, "delayed", arguments, timeout=timeout, select=select)
     return [DelayedMessage(*(row[name] for name in DelayedMessage._fields)) for row in found["rows"][:limit]]

@@ -18,6 +18,7 @@ import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from lanyinglog.client import redirection
+from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.network.client_state import Need
@@ -93,7 +94,8 @@ class Presence(AsyncWithOnly):
     USAGE = "async with client.presence(...) as changes:"
 
     def __init__(self, servers: Servers, tasks: TaskGroup, topic: str, timeout: float) -> None:
-        self._servers, self._tasks, self._topic, self._timeout = servers, tasks, check_filter(topic), timeout
+        refuse_mqtt_wildcards(check_filter(topic))
+        self._servers, self._tasks, self._topic, self._timeout = servers, tasks, topic, timeout
         self._state = PresenceState()
         self._changes: deque[PresenceChange] = deque()
         self._backoff = servers.timing.refused_backoff()

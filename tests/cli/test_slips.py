@@ -10,12 +10,14 @@ import urllib.error
 import urllib.request
 from datetime import UTC, datetime, timedelta
 
+import anyio
 import pytest
 from support.cli_process import RUN_S_MAX, run
 from web.node import needs_node, start
 
 import lanyinglog
 from lanyinglog.client import warning_sink
+from lanyinglog.client.tables.table import Table
 from lanyinglog.push.names import SETUP_TABLE, STRICTNESS_KEYS
 
 JS = pytest.param("js", marks=needs_node)
@@ -185,30 +187,52 @@ def test_doctor_reports_an_opt_in_until_the_cluster_has_chosen(ways):
     assert b"a misspelling bypasses the consent" not in run("doctor", "--server", ways.cluster.server).out
 
 
-@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
-def test_removing_a_category_with_opt_in_is_warned_of(ways, way):
-    calls = {
-        "cli": "category remove NAME --yes",
-        "python": "client.push.remove_category('NAME')",
-        "http": "DELETE push/categories/NAME",
-        "js": "client.categories.remove('NAME')",
-    }
-    for opt_in in (False, True):
-        ways.client.push.set_category(ways.name, opt_in=opt_in)
-        assert ("never consented" in ways.call(way, calls)) == opt_in
+REMOVE = {
+    "cli": "category remove NAME --yes",
+    "python": "client.push.remove_category('NAME')",
+    "http": "DELETE push/categories/NAME",
+    "js": "client.categories.remove('NAME')",
+}
+
+
+def is_set(ways):
+    return ways.name in [category.name for category in ways.client.push.categories()]
+
+
+@pytest.mark.parametrize("way", ["python", "http", JS])
+def test_removing_a_category_does_not_end_its_opt_in(ways, way):
+    ways.client.push.set_category(ways.name, opt_in=True)
+    told = ways.call(way, REMOVE)
+    assert told.startswith("refused") and "never consented" in told and is_set(ways)
+    ways.client.push.set_category(ways.name, opt_in=False)
+    assert ways.call(way, REMOVE) == "" and not is_set(ways)
+
+
+def test_removing_a_category_notices_an_opt_in_that_comes_in_between(ways, monkeypatch):
+    ways.client.push.set_category(ways.name)
+    announce = Table._announce
+
+    async def after_an_opt_in(table, action, *more):
+        if action == "category_remove":
+            await anyio.to_thread.run_sync(ways.cli, f"category set {ways.name} --opt-in")
+        await announce(table, action, *more)
+
+    monkeypatch.setattr(Table, "_announce", after_an_opt_in)
+    assert "never consented" in ways.call("python", REMOVE) and is_set(ways)
 
 
 def test_removing_a_category_with_opt_in_needs_a_yes(ways):
     ways.client.push.set_category(ways.name, opt_in=True)
-    assert ways.cli(f"category remove {ways.name}").endswith("Confirm with --yes")
-    assert ways.name in [category.name for category in ways.client.push.categories()]
+    assert ways.cli(f"category remove {ways.name}").endswith("Confirm with --yes") and is_set(ways)
+    assert ways.call("cli", REMOVE) == "" and not is_set(ways)
 
 
-def test_strict_categories_only_put_off_the_end_of_an_opt_in(ways):
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_under_strict_categories_one_with_opt_in_can_be_removed(ways, way):
     ways.client.push.set_category(ways.name, opt_in=True)
     ways.client.push.set_strict_categories(True)
     try:
-        assert "once categories are not strict" in ways.cli(f"category remove {ways.name} --yes")
+        assert ways.call(way, REMOVE) == "" and not is_set(ways)
     finally:
         ways.client.push.set_strict_categories(False)
 
@@ -324,6 +348,14 @@ def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
     [
         ("http", "POST topics/NAME?identified_by=key text", "refused: identified_by=key needs the header"),
         ("python", "client.subscribe('orders.#')", "a.*.>"),
+        ("python", "client.presence('orders.#')", "a.*.>"),
+        ("python", "client.delayed('orders.#')", "a.*.>"),
+        ("http", "GET messages?filter=orders.%23", "a.*.>"),
+        ("http", "POST groups/NAME/fetch?filter=orders.%2B.paid", "a.*.>"),
+        *(
+            pytest.param("js", f"client.{call}", "a.*.>", marks=needs_node)
+            for call in ("subscribe('orders/#')", "work('NAME', 'a.+.b')", "count('#')", "delayed('a.#')")
+        ),
         ("cli", "history orders.#", "a.*.>"),
         ("python", "client.count('#')", "a.*.>"),
         ("python", "client.work('NAME', ['a', 'orders/+'])", "a.*.>"),

@@ -1,17 +1,18 @@
-"""Changes some rules of a category, and turns strict categories on with a new opt-in."""
+"""Changes and removes categories, so that only a call which names an opt-in ends it."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, TypeVar
 
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.providers import kind_of
 from lanyinglog.client.warning_sink import warn
-from lanyinglog.errors import Conflict
+from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.notifications import check_category, compact_json
-from lanyinglog.format.tables import put
+from lanyinglog.format.tables import delete, put
 from lanyinglog.push.names import SETUP_TABLE, STRICT_CATEGORIES_KEY, STRICTNESS_KEYS, category_key
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.vendor_categories import check_settings
@@ -19,20 +20,47 @@ from lanyinglog.push.rows import parse_row
 
 ATTEMPTS_MAX = 32
 """An attempt fails only if another writer has succeeded, so this many may change a category at once."""
+T = TypeVar("T")
 
 
 async def change_category(client: LogAccess, name: str, rules: Mapping[str, Any]) -> Category:
-    """Sets ``rules`` of the category ``name``, and starts again if another writer comes in between."""
-    check_category(name)
+    """Sets ``rules`` of the category ``name``. A new opt-in may turn strict categories on."""
+    return await _retrying(partial(_change, client, check_category(name), rules))
+
+
+async def remove_category(client: LogAccess, name: str) -> bool:
+    """Removes the category ``name``, and returns whether it was set. Raises `BadRequest` if that ends an opt-in."""
+    return await _retrying(partial(_remove, client, check_category(name)))
+
+
+async def _retrying(attempt: Callable[[], Awaitable[T]]) -> T:
+    """Makes ``attempt`` again if another writer has come in between."""
     for _ in range(ATTEMPTS_MAX - 1):
         try:
-            return await _attempt(client, name, rules)
+            return await attempt()
         except Conflict:
             continue
-    return await _attempt(client, name, rules)
+    return await attempt()
 
 
-async def _attempt(client: LogAccess, name: str, rules: Mapping[str, Any]) -> Category:
+async def _remove(client: LogAccess, name: str) -> bool:
+    setup, key = client.table(SETUP_TABLE), category_key(name)
+    rows = await setup.get_many([key, STRICT_CATEGORIES_KEY], linearizable=True)
+    if key not in rows:
+        return False
+    before = parse_row(rows[key], Category.from_json) or Category(name)
+    if before.opt_in and STRICT_CATEGORIES_KEY not in rows:
+        raise BadRequest(
+            f"{name} needs consent, and once it is removed it would reach users who never consented: first turn strict"
+            " categories on, or set its opt-in to false"
+        )
+    conditions = [Condition.row(SETUP_TABLE, read, row.seq) for read, row in rows.items()]
+    await setup._announce("category_remove", name)
+    await client.publish_batch([delete(SETUP_TABLE, key)], conditions=conditions)
+    return True
+
+
+async def _change(client: LogAccess, name: str, rules: Mapping[str, Any]) -> Category:
     setup, key = client.table(SETUP_TABLE), category_key(name)
     rows = await setup.get_many([key, *STRICTNESS_KEYS], linearizable=True)
     before = parse_row(rows.get(key), Category.from_json) or Category(name)

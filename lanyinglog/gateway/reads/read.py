@@ -15,7 +15,6 @@ import trio
 from lanyinglog.errors import BadRequest, Busy, CorruptEntry, NoLeader
 from lanyinglog.format.positions import LOG_PATTERN, format_positions
 from lanyinglog.format.routes import MAIN
-from lanyinglog.format.topics import check_filter
 from lanyinglog.gateway.http.responses import JSON, Response
 from lanyinglog.gateway.reads.cursor import PORTION_BYTES, HttpCursor, ReaderEvent, parse_after, parse_start
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
@@ -34,7 +33,7 @@ from lanyinglog.gateway.reads.starts import (
     parse_resume,
     readers_of,
 )
-from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter, number
+from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter, number, topic_filter
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.interfaces import ReadableLog
@@ -70,7 +69,7 @@ FROM = replace(
 FILTER = Parameter(
     "filter",
     "Topic filter, such as orders.eu, orders.* or orders.>. May be repeated. Default: all topics.",
-    check_filter,
+    topic_filter,
     FILTER_SCHEMA,
     default=[">"],
     many_max=FILTERS_MAX,

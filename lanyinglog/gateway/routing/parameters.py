@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Any, Literal
 from urllib.parse import unquote, unquote_plus
 
+from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.lineage import SEQ_MAX
@@ -124,6 +125,12 @@ def switch(name: str, value: str, text: str) -> Parameter:
     return Parameter(name, text, parse, {"const": value})
 
 
+def topic_filter(text: str) -> str:
+    """Parses a filter of topics to read."""
+    refuse_mqtt_wildcards(check_filter(text))
+    return text
+
+
 def last_topic(text: str) -> str:
     """Parses the topic after which a listing continues. Any text is valid, because it is only compared."""
     return text
@@ -139,7 +146,7 @@ def key_prefix(text: str) -> str:
     return encode_prefix(text).decode()
 
 
-_NAME_PARSERS = frozenset({check_published, check_filter, last_topic, check_group, row_key, key_prefix})
+_NAME_PARSERS = frozenset({check_published, topic_filter, last_topic, check_group, row_key, key_prefix})
 """A parameter with one of these may contain a user's name, so its spelling is checked."""
 _LAST_CHARACTER = chr(0x10FFFF)
 """It ends the text after which a listing by prefix begins, which is nobody's name."""

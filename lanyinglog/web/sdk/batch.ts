@@ -229,9 +229,14 @@ function storedHeaders(packed: Uint8Array): Headers {
   }
 }
 
-/** Returns `filter` unless it is too long. A node would close the connection for that, and a page would retry forever. */
+/**
+ * Returns `filter` unless it has a wildcard of MQTT, with which a reader would wait for ever, or is too long. A node
+ * would close the connection for that, and a page would retry forever.
+ */
 export function checkFilter(filter: string): string {
   if (typeof filter !== "string") throw badRequest(`a filter is text, not ${described(filter)}`)
+  if (/(^|[./])[#+]($|[./])/.test(filter))
+    throw new LanyingError("bad_topic", `${filter} has a wildcard of MQTT, whose a/+/# is a.*.> here`)
   const { length } = toBytes(filter)
   if (length <= 255) return filter
   const plain = toBytes(filter.replace(/%[0-9A-F]{2}/g, "%")).length

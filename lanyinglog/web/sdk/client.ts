@@ -10,6 +10,7 @@ import {
   Message,
   type MessageOptions,
   type Payload,
+  checkFilter,
   draftOf,
   encodeBatch,
   encodeRuns,
@@ -392,6 +393,7 @@ export class Client {
   /** Lists the pending delayed messages, earliest first. */
   async delayed(filter?: string): Promise<DelayedMessage[]> {
     checkOptions(arguments[1])
+    if (filter) checkFilter(filter)
     const found: DelayedMessage[] = []
     for (const log of this._only ? [this._only] : this._logs.each(filter ? [filter] : undefined))
       for (let after: string | undefined, more: Value = true; more;) {
@@ -567,6 +569,7 @@ export const parts = [
   FrameReader,
   InflightJobs,
   Sequencer,
+  checkFilter,
   draftOf,
   encodeBatch,
   encodeFrame,

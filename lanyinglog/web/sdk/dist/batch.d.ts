@@ -56,7 +56,10 @@ export declare function encodeRuns(drafts: Draft[]): Uint8Array[];
 export declare function encodeBatch(producer: Uint8Array, number: number, runs: Uint8Array[], conditions?: Uint8Array): Uint8Array;
 /** Decodes a run, or throws if it is damaged. Message i has seq `firstSeq + i` and time `timestamp + i`. */
 export declare function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint): Message[];
-/** Returns `filter` unless it is too long. A node would close the connection for that, and a page would retry forever. */
+/**
+ * Returns `filter` unless it has a wildcard of MQTT, with which a reader would wait for ever, or is too long. A node
+ * would close the connection for that, and a page would retry forever.
+ */
 export declare function checkFilter(filter: string): string;
 /**
  * Escapes `name`, such as a user name, as one topic token: `anna.b*` becomes `anna%2Eb%2A`. This is the value of

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources b7792e489fbe5b5b */
+/* lanyinglog, Apache-2.0, sources c5c6e5868f71e973 */
 
 "use strict";
 var __defProp = Object.defineProperty;
