@@ -14,6 +14,7 @@ from acceptance.assertions import require
 from acceptance.cluster import START_S_MAX, run_cli, running
 from lanyinglog.access.tokens import new_key
 from lanyinglog.cli.local.pusher import LocalPusher
+from lanyinglog.format.notifications import NOTIFY_TOPIC
 from lanyinglog.format.rooms import ROOMS_TABLE
 from lanyinglog.net.address import WEB_PORT_OFFSET
 from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers
@@ -58,8 +59,8 @@ class Backend:
         )
         key = await self.client.ask("key_set", key=KEY, public=self._public_key, push=True, **RIGHTS)
         self._audience = key["cluster"]
-        rooms = {"table_read": [ROOMS_TABLE], "table_write": [ROOMS_TABLE]}
-        await self.client.ask("key_set", key=ADMIN_KEY, public=self._public_key, admin=True, **rooms)
+        rights = {"table_read": [ROOMS_TABLE], "table_write": [ROOMS_TABLE], "publish": [NOTIFY_TOPIC]}
+        await self.client.ask("key_set", key=ADMIN_KEY, public=self._public_key, admin=True, **rights)
         await self.client.push.register("first", "console", "first", wait=TIMEOUT_S)
 
     def token(self, user: str, life_s: int = 3_600, *, is_read_only: bool = False, key: str = KEY) -> str:

@@ -6,11 +6,13 @@ A call that must raise is also made without its mistake. Otherwise a driver that
 from __future__ import annotations
 
 import re
+from datetime import UTC, datetime, timedelta
 
 from acceptance.assertions import require
 from acceptance.contract.backend import ADMIN_KEY
 from acceptance.contract.cell import Cell
-from acceptance.contract.driver import FAILING
+from acceptance.contract.driver import FAILING, Line
+from lanyinglog.format.notifications import NOTIFY_TOPIC
 
 ROW = "count"
 """The key of the row that a driver reads and writes."""
@@ -35,20 +37,49 @@ async def _connect_as_admin(cell: Cell) -> None:
     await cell.connect()
 
 
-async def reused_key(cell: Cell) -> None:
-    await cell.connect()
-    once = {"key": cell.name, "topic": cell.name}
-    first = await cell.do("publish_once", **once, text="tea")
+def _require_key_reused(error: Line) -> None:
+    require(error.get("code") == "key_reused", f"a used key has failed with {error}")
+    require(error.get("definite") is True, f"the error is not definite: {error}")
+
+
+async def _reuse_key(cell: Cell, op: str, **target: str) -> None:
+    """Has ``op`` store "tea" under a key. It must then refuse other content, and recognise a retry."""
+    once = {"key": cell.name, **target}
+    first = await cell.do(op, **once, text="tea")
     require(not first["duplicate"], "the first publish is called a duplicate")
     await cell.do("close")
     await cell.connect()  # the log must remember the key, and not the client
-    error = await cell.error_of("publish_once", **once, text="coffee")
-    require(error.get("code") == "key_reused", f"other content under the key has failed with {error}")
-    require(error.get("definite") is True, f"the error is not definite: {error}")
+    error = await cell.error_of(op, **once, text="coffee")
+    _require_key_reused(error)
     require(bool(re.search(rf"\b{first['seq']}\b", error["message"])), f"{error} does not name seq {first['seq']}")
-    repeated = await cell.do("publish_once", **once, text="tea")
+    repeated = await cell.do(op, **once, text="tea")
     require(repeated == {"seq": first["seq"], "duplicate": True}, f"{first} was repeated as {repeated}")
+
+
+async def reused_key(cell: Cell) -> None:
+    await cell.connect()
+    await _reuse_key(cell, "publish_once", topic=cell.name)
     await _require_stored(cell, cell.name, ["tea"])
+
+
+async def reused_notify_key(cell: Cell) -> None:
+    await _connect_as_admin(cell)
+    await _reuse_key(cell, "notify_once", user=cell.user)
+    async with cell.backend.client.subscribe(NOTIFY_TOPIC, until="last") as messages:
+        titles = [message.json()["title"] async for message in messages if message.key == cell.user.encode()]
+    require(titles == ["tea"], f"the user has the notifications {titles}")
+
+
+async def reused_timer_key(cell: Cell) -> None:
+    await cell.connect()
+    client, timer = cell.backend.client, {"key": cell.name, "topic": cell.name}
+    id = await cell.do("schedule_once", **timer, text="tea")
+    _require_key_reused(await cell.error_of("schedule_once", **timer, text="coffee"))
+    repeated = await cell.do("schedule_once", **timer, text="tea")
+    pending = [delayed.id for delayed in await client.delayed(cell.name)]
+    require(pending == [id] == [repeated], f"{id} was repeated as {repeated}, and {pending} are pending")
+    await client.cancel_delayed(id)
+    _require_key_reused(await cell.error_of("schedule_once", **timer, text="tea"))
 
 
 async def kept_headers(cell: Cell) -> None:
@@ -95,6 +126,70 @@ async def missing_seq(cell: Cell) -> None:
     await cell.backend.client.table(cell.name).put(ROW, "coffee")
     await cell.do("put_if_unchanged", table=cell.name, text="tea")
     await _require_row(cell, "tea")
+
+
+def _tomorrow() -> tuple[datetime, str]:
+    """A time in whole seconds, and how it is written without its zone."""
+    at = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
+    return at, at.replace(tzinfo=None).isoformat()
+
+
+async def zoneless_timer(cell: Cell) -> None:
+    at, without_zone = _tomorrow()
+    await cell.connect()
+    await cell.error_of("publish_at", topic=cell.name, text="coffee", at=without_zone)
+    await cell.do("publish_at", topic=cell.name, text="tea", at=at.isoformat())
+    due = [delayed.due / 1e9 for delayed in await cell.backend.client.delayed(cell.name)]
+    require(due == [at.timestamp()], f"messages are due at {due} instead of {at.timestamp()}")
+
+
+async def zoneless_broadcast(cell: Cell) -> None:
+    at, without_zone = _tomorrow()
+    await cell.backend.client.audiences.add(cell.user, ["anna"])
+    await _connect_as_admin(cell)
+    await cell.error_of("broadcast_at", audience=cell.user, text="coffee", at=without_zone)
+    await cell.do("broadcast_at", audience=cell.user, text="tea", at=at.isoformat())
+
+    async def is_scheduled() -> bool:
+        broadcasts = await cell.backend.client.broadcasts.list()
+        return [broadcast.at for broadcast in broadcasts if broadcast.audience == cell.user] == [at.timestamp()]
+
+    await cell.eventually(is_scheduled, f"the audience does not have one broadcast at {at}")
+
+
+async def zoneless_quiet(cell: Cell) -> None:
+    async def zones() -> list[str]:
+        return [known.zone for known in await cell.backend.client.push.categories() if known.name == cell.user]
+
+    await _connect_as_admin(cell)
+    await cell.error_of("set_quiet", category=cell.user, quiet="22:00-08:00")
+    require(await zones() == [], "the refused call has set the category")
+    await cell.do("set_quiet", category=cell.user, quiet="22:00-08:00", zone="Asia/Tokyo")
+    require(await zones() == ["Asia/Tokyo"], "the category does not have its zone")
+
+
+async def _replace_audience_wrongly(cell: Cell, users: object) -> None:
+    await _connect_as_admin(cell)
+    await cell.do("replace_audience", audience=cell.user, users=["anna"])
+    await cell.error_of("replace_audience", audience=cell.user, users=users)
+    page = await cell.backend.client.audiences.members(cell.user)
+    require(list(page.users) == ["anna"], f"the audience has {page.users}")
+
+
+async def empty_audience(cell: Cell) -> None:
+    await _replace_audience_wrongly(cell, [])
+
+
+async def text_for_list(cell: Cell) -> None:
+    await _replace_audience_wrongly(cell, "ben")
+
+
+async def nested_value(cell: Cell) -> None:
+    await cell.connect()
+    await cell.error_of("publish_price", topic=cell.name, price="NaN")
+    await cell.do("publish_price", topic=cell.name, price="2.5")
+    orders = [message.json() for message in (await cell.backend.client.history(cell.name)).messages]
+    require(orders == [{"lines": [{"price": 2.5}]}], f"{cell.name} has {orders}")
 
 
 async def unknown_option(cell: Cell) -> None:

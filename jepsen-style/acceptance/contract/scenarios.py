@@ -490,4 +490,12 @@ SCENARIOS = (
     Scenario(calls.failed_transaction, ["worker"], since=3),
     Scenario(calls.failed_block, ["publisher"], since=3),
     Scenario(calls.own_message, ["subscriber"], since=3),
+    Scenario(calls.reused_notify_key, ["publisher"], since=4),
+    Scenario(calls.reused_timer_key, ["publisher"], since=4),
+    Scenario(calls.zoneless_timer, ["publisher"], since=4),
+    Scenario(calls.zoneless_broadcast, ["publisher"], since=4),
+    Scenario(calls.zoneless_quiet, ["publisher"], since=4),
+    Scenario(calls.empty_audience, ["publisher"], since=4),
+    Scenario(calls.text_for_list, ["publisher"], since=4),
+    Scenario(calls.nested_value, ["publisher"], since=4),
 )

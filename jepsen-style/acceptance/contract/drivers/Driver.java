@@ -20,14 +20,21 @@ import lanyinglog.*;
 /** The driver of the Java client. An object runs one client. */
 public class Driver {
     private static final CompletableFuture<?> DONE = CompletableFuture.completedFuture(null);
-    private static final Map<String, String> LACKS = Map.of(
-        "kept_headers", "Java has no update",
-        "missing_result", "Java has no update",
-        "kept_role", "Java has no call that changes rooms or categories",
-        "kept_rules", "Java has no call that changes rooms or categories",
-        "unknown_option", "Java's publish takes no options",
-        "failed_transaction", "a Java transaction commits after its handler has returned",
-        "failed_block", "only Python has a publisher's block");
+    private static final Map<String, String> LACKS = Map.ofEntries(
+        Map.entry("kept_headers", "Java has no update"),
+        Map.entry("missing_result", "Java has no update"),
+        Map.entry("kept_role", "Java has no call that changes rooms or categories"),
+        Map.entry("kept_rules", "Java has no call that changes rooms or categories"),
+        Map.entry("zoneless_quiet", "Java has no call that changes rooms or categories"),
+        Map.entry("zoneless_broadcast", "Java has no call for broadcasts or audiences"),
+        Map.entry("empty_audience", "Java has no call for broadcasts or audiences"),
+        Map.entry("text_for_list", "Java has no call for broadcasts or audiences"),
+        Map.entry("reused_timer_key", "Java has no delayed messages"),
+        Map.entry("zoneless_timer", "Java has no delayed messages"),
+        Map.entry("nested_value", "Java publishes only text and bytes"),
+        Map.entry("unknown_option", "Java's publish takes no options"),
+        Map.entry("failed_transaction", "a Java transaction commits after its handler has returned"),
+        Map.entry("failed_block", "only Python has a publisher's block"));
     private final String user;
     private Client client;
     private Runnable stop;
@@ -37,7 +44,7 @@ public class Driver {
     }
 
     public static void main(String[] arguments) throws Exception {
-        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 3,"
+        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 4,"
             + " \"affinity\": true, \"finishes_calls\": true, \"lacks\": " + new Gson().toJson(LACKS) + "}");
         Map<String, Driver> instances = new HashMap<>();
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, "UTF-8"));
@@ -53,6 +60,10 @@ public class Driver {
 
     private static String text(JsonObject line, String name) {
         return line.get(name).getAsString();
+    }
+
+    private static JsonElement described(Ack ack) {
+        return new Gson().toJsonTree(Map.of("seq", ack.seq(), "duplicate", ack.isDuplicate()));
     }
 
     /** Says the line when the work has ended. A receipt or a sign-out yields false if it is left for later. */
@@ -118,7 +129,10 @@ public class Driver {
                 });
             case "publish_once":
                 return client.publishOnce(text(line, "key"), text(line, "topic"), text(line, "text"))
-                    .thenApply(ack -> new Gson().toJsonTree(Map.of("seq", ack.seq(), "duplicate", ack.isDuplicate())));
+                    .thenApply(Driver::described);
+            case "notify_once":
+                return client.batch().notifyUser(text(line, "user"), text(line, "text")).commitOnce(text(line, "key"))
+                    .thenApply(Driver::described);
             case "put_if_unchanged":
                 return putIfUnchanged(text(line, "table"), text(line, "text"));
             case "count":

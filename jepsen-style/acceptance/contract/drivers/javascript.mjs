@@ -36,9 +36,10 @@ class Instance {
   // Each instance has its own copy of the module, as each page has. Otherwise one would end the backoffs of all.
   async connect({ servers, token_file, timeout_s }) {
     const app = kind === "mini" && new WeChat(readFileSync(inCheckout("lanyinglog/web/lanyinglog-mini.js")), servers)
-    const { connect } = app ? app.lanyinglog : await import(inCheckout(`lanyinglog/web/lanyinglog.js?${copies++}`))
+    const library = app ? app.lanyinglog : await import(inCheckout(`lanyinglog/web/lanyinglog.js?${copies++}`))
     this.tokenFile = token_file
-    this.client = await connect(servers, { token: this.token, timeout: timeout_s, platform: app.wx })
+    this.notification = library.notification
+    this.client = await library.connect(servers, { token: this.token, timeout: timeout_s, platform: app.wx })
   }
   publish = ({ topic, text, options }) => this.client.publish(topic, text, options)
   update = ({ table }) => this.client.table(table).update("count", (row) => `${Number(row?.text ?? 0) + 1}`)
@@ -50,9 +51,15 @@ class Instance {
   add_members = ({ room, users }) => this.client.rooms.add(room, users)
   set_cap = ({ category, cap }) => this.client.categories.set(category, { cap })
   count = ({ topic, limit }) => this.client.count(topic, { limit })
+  set_quiet = ({ category, quiet, zone }) => this.client.categories.set(category, { quiet, zone })
+  broadcast_at = ({ audience, text, at }) => this.client.broadcasts.send(audience, text, { at })
+  replace_audience = ({ audience, users }) => this.client.audiences.add(audience, users, { replace: true })
+  publish_price = ({ topic, price }) => this.client.publish(topic, { lines: [{ price: Number(price) }] })
+  publish_once = ({ key, topic, text }) => this.once(key, [topic, text])
+  notify_once = ({ key, user, text }) => this.once(key, this.notification(user, text))
 
-  async publish_once({ key, topic, text }) {
-    const [{ seq, duplicate }] = await this.client.publishOnce(key, [[topic, text]])
+  async once(key, message) {
+    const [{ seq, duplicate }] = await this.client.publishOnce(key, [message])
     return { seq, duplicate }
   }
   async put_if_unchanged({ table, text }) {
@@ -127,15 +134,20 @@ const behindNginx = {
 const lacks = {
   ws: behindNginx,
   mini: behindNginx,
-  tcp: each("inbox device kept_rules", "client.push and client.categories use HTTP, and so need a ws:// address"),
+  tcp: each(
+    "inbox device kept_rules zoneless_broadcast zoneless_quiet empty_audience text_for_list",
+    "the calls for push use HTTP, and so need a ws:// address",
+  ),
   sse: each(
     "publisher table device worker watch presence inbox later_calls close stop restore exact_count own_message",
     "the manual's page with EventSource only subscribes, at one address, and leaves the rest to its reader",
   ),
 }
 const transport = kind === "tcp" ? "tcp" : "http"
+lacks[kind].reused_timer_key = "only Python can name a delayed message"
+lacks[kind].zoneless_timer = "publishLater takes only a Date, which is never ambiguous"
 lacks[kind].failed_block = "only Python has a publisher's block"
-say({ version: 3, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
+say({ version: 4, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
 const instances = new Map()
 for await (const text of createInterface(process.stdin)) {
   const line = JSON.parse(text)

@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from typing import Any
 
 import lanyinglog
@@ -18,6 +19,7 @@ from lanyinglog.errors import Outcome
 NO_USER = "the Python client is for backends, and acts for no user"
 LINGER_S = 20
 """So only a flush sends a publisher's message."""
+DELAY_S = 3_600
 TEXT_OF = {
     "subscriber": lambda message: message.text.partition(" ")[0],
     "worker": lambda job: job.text.partition(" ")[0],
@@ -40,6 +42,10 @@ def result_of(job: str) -> str:
     if job.startswith("failing"):
         raise ConnectionError("the bank does not answer")
     return job
+
+
+def described(stored: Any) -> dict[str, object]:
+    return {"seq": stored.first_seq, "duplicate": stored.duplicate}
 
 
 @contextmanager
@@ -76,6 +82,21 @@ class Instance:
 
     def set_cap(self, category: str, cap: str) -> Any:
         return self.client.push.set_category(category, cap=cap)
+
+    def set_quiet(self, category: str, **rules: str) -> Any:
+        return self.client.push.set_category(category, **rules)
+
+    def publish_at(self, topic: str, text: str, at: str) -> Any:
+        return self.client.publish_later(topic, text, at=datetime.fromisoformat(at))
+
+    def broadcast_at(self, audience: str, text: str, at: str) -> Any:
+        return self.client.broadcasts.send(audience, text, at=datetime.fromisoformat(at))
+
+    def replace_audience(self, audience: str, users: list[str] | str) -> Any:
+        return self.client.audiences.add(audience, users, replace=True)
+
+    def publish_price(self, topic: str, price: str) -> Any:
+        return self.client.publish(topic, {"lines": [{"price": float(price)}]})
 
     def count(self, topic: str, **limit: int) -> Any:
         return self.client.count(topic, **limit)
@@ -120,8 +141,13 @@ class Async(Instance):
         self._stop = stream.stop if role == "worker" else self._reading.cancel
 
     async def publish_once(self, key: str, topic: str, text: str) -> dict[str, object]:
-        stored = await self.client.publish_once(key, [(topic, text)])
-        return {"seq": stored.first_seq, "duplicate": stored.duplicate}
+        return described(await self.client.publish_once(key, [(topic, text)]))
+
+    async def notify_once(self, key: str, user: str, text: str) -> dict[str, object]:
+        return described(await self.client.publish_once(key, [lanyinglog.notification(user, text)]))
+
+    async def schedule_once(self, key: str, topic: str, text: str) -> Any:
+        return (await self.client.publish_batch_later([(topic, text)], delay=DELAY_S, name=key)).text_id
 
     async def put_if_unchanged(self, table: str, text: str) -> None:
         row = await self.client.table(table).get("count", linearizable=True)
@@ -182,8 +208,13 @@ class Blocking(Instance):
         threading.Thread(target=read, daemon=True).start()
 
     def publish_once(self, key: str, topic: str, text: str) -> dict[str, object]:
-        stored = self.client.publish_once(key, [(topic, text)])
-        return {"seq": stored.first_seq, "duplicate": stored.duplicate}
+        return described(self.client.publish_once(key, [(topic, text)]))
+
+    def notify_once(self, key: str, user: str, text: str) -> dict[str, object]:
+        return described(self.client.publish_once(key, [lanyinglog.notification(user, text)]))
+
+    def schedule_once(self, key: str, topic: str, text: str) -> Any:
+        return self.client.publish_batch_later([(topic, text)], delay=DELAY_S, name=key).text_id
 
     def put_if_unchanged(self, table: str, text: str) -> None:
         row = self.client.table(table).get("count", linearizable=True)
@@ -223,7 +254,7 @@ async def main(kind: type[Instance]) -> None:
         with reporting(id=number) as answer:
             answer["result"] = await getattr(instance, op)(**arguments)
 
-    say(version=3, transport="tcp", tokens=False, lacks={"inbox": NO_USER, "device": NO_USER})
+    say(version=4, transport="tcp", tokens=False, lacks={"inbox": NO_USER, "device": NO_USER})
     while text := await asyncio.to_thread(sys.stdin.readline):
         line = json.loads(text)
         user = line.pop("client")
