@@ -19,7 +19,7 @@ from lanyinglog.format.groups import check_group
 from lanyinglog.format.results import TopicStat
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import check_table
-from lanyinglog.format.topics import check_filter, key_prefixes, matcher
+from lanyinglog.format.topics import check_filter, key_prefixes, matcher, refuse_mqtt_wildcards
 from lanyinglog.text.values import whole_seconds
 from lanyinglog.wire.base import WireMessage as Request
 from lanyinglog.wire.fields import SEQ_MAX
@@ -94,7 +94,7 @@ class AdministrationCalls(ABC):
         The search for a key has a time limit: see `Fates.complete`.
         """
         await self._require_open()
-        check_filter(filter)
+        refuse_mqtt_wildcards(check_filter(filter))
         return await newest_fates(self._logs, self._log, filter, key=key, limit=limit, timeout=self._timeout)
 
     async def group_jobs(self, group: str, *, after: int = 0, limit: int = JOBS_LIMIT) -> JobPage:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from lanyinglog.client.network.client_state import FAIL_FAST_S_MIN
 from lanyinglog.client.network.node_table import SERVERS_MAX
-from lanyinglog.errors import BadRequest, BadTopic, ConfigError
+from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.net.address import CLIENT_PORT, Address, parse_address, parse_addresses
 from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.requests import DEFAULT_LOG
@@ -40,19 +40,6 @@ def check_timeout(timeout: Duration) -> float:
     if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout > 0:
         raise BadRequest(f"timeout must be a positive number of seconds, not {timeout!r}")
     return timeout
-
-
-def refuse_mqtt_wildcards(filters: str | Sequence[str]) -> None:
-    """Raises `BadTopic` for a filter that has an MQTT wildcard, `#` or `+`, as a level.
-
-    A reader with such a filter would wait for ever, while retention takes its messages. A log would get none.
-    """
-    for filter in [filters] if isinstance(filters, str) else filters:
-        if {"#", "+"} & set(filter.replace("/", ".").split(".")):
-            raise BadTopic(
-                f"{filter} would match only a topic of that very name: MQTT's a/+/# is a.*.> here. To read a topic that"
-                " has such a token, write * in its place"
-            )
 
 
 def check_fail_fast(after: Duration | None) -> float | None:

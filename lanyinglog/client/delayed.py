@@ -9,7 +9,6 @@ from datetime import datetime
 from hashlib import sha256
 from typing import NamedTuple
 
-from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import nanoseconds
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.discovery import Servers
@@ -21,7 +20,7 @@ from lanyinglog.errors import BadRequest, KeyReused
 from lanyinglog.format.batch import encode_batch, encode_identity
 from lanyinglog.format.delayed import check_delayed_id
 from lanyinglog.format.per_log import in_log
-from lanyinglog.format.topics import check_filter
+from lanyinglog.format.topics import check_filter, refuse_mqtt_wildcards
 from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.groups import DELAY_S_MAX

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import check_filters, nanoseconds
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import backoff_ms, check_options
+from lanyinglog.format.topics import refuse_mqtt_wildcards
 from lanyinglog.text.values import Duration, whole_seconds
 
 BackoffSchedule = Duration | Sequence[Duration]

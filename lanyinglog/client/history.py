@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from anyio.abc import TaskGroup
 from msgspec import structs
 
-from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import check_filters
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.client_state import Need
@@ -23,6 +22,7 @@ from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_MAX, PAGE_MESSAGE
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.positions import parse_positions
 from lanyinglog.format.routes import Routes
+from lanyinglog.format.topics import refuse_mqtt_wildcards
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.history import CountQuery, CountReply, CountRequest, HistoryReply, HistoryRequest
 

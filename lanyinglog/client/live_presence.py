@@ -18,7 +18,6 @@ import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from lanyinglog.client import redirection
-from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.closing import require_running
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.network.client_state import Need
@@ -28,7 +27,7 @@ from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.client.network.node_table import FailedServers
 from lanyinglog.client.network.reconnect import with_reconnects
 from lanyinglog.errors import BadRequest, LanyingError, Unavailable, UnsupportedVersion
-from lanyinglog.format.topics import check_filter
+from lanyinglog.format.topics import check_filter, refuse_mqtt_wildcards
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.presence import PresenceUpdate, WatchPresence
 from lanyinglog.wire.replies import Error

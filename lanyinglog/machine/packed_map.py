@@ -68,5 +68,8 @@ class PackedMap:
     def remove(self, key: bytes, value: bytes) -> bytes:
         """Removes a pair that is in the map, and returns its record."""
         bucket = self._bucket_of(key)
+        record = record_of(key, value)
+        removed = bucket.pop(bisect_left(bucket, record))
+        assert removed == record
         self._count -= 1
-        return bucket.pop(bisect_left(bucket, record_of(key, value)))
+        return record

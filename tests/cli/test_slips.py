@@ -343,6 +343,15 @@ def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
         assert ways.reply["acknowledged"] == 1 and ways.reply["first_seq"] == ways.reply["last_seq"]
 
 
+GUARDED = {"messages": [{"topic": "a", "payload": "b"}], "conditions": [{"filter": "orders.#", "last_seq": 0}]}
+JS_GUARD = "{ conditions: [{ filter: 'orders.#', seq: 0 }] }"
+
+
+def test_a_url_with_a_wildcard_of_mqtt_gets_no_advice_to_escape_it(ways):
+    told = ways.http("GET messages?filter=orders.%23")
+    assert "a.*.>" in told and "%2523" not in told
+
+
 @pytest.mark.parametrize(
     ("way", "call", "words"),
     [
@@ -350,7 +359,10 @@ def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
         ("python", "client.subscribe('orders.#')", "a.*.>"),
         ("python", "client.presence('orders.#')", "a.*.>"),
         ("python", "client.delayed('orders.#')", "a.*.>"),
-        ("http", "GET messages?filter=orders.%23", "a.*.>"),
+        ("python", "client.fates('orders.#')", "a.*.>"),
+        ("python", "lanyinglog.Condition.last_seq('orders.#', 0)", "a.*.>"),
+        ("http", f"POST messages '{json.dumps(GUARDED)}'", "a.*.>"),
+        pytest.param("js", f"client.publishBatch([['a', 'b']], {JS_GUARD})", "a.*.>", marks=needs_node),
         ("http", "POST groups/NAME/fetch?filter=orders.%2B.paid", "a.*.>"),
         *(
             pytest.param("js", f"client.{call}", "a.*.>", marks=needs_node)

@@ -15,9 +15,9 @@ from lanyinglog.cli.options import Command, Count, client_options, command_here
 from lanyinglog.cli.retention_limits import limits_in, shown_limits, warn_if_never_reached
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import shown_size
-from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.errors import Unavailable, UnknownLog
 from lanyinglog.format.routes import LOGS_MAX, MAIN
+from lanyinglog.format.topics import refuse_mqtt_wildcards
 from lanyinglog.limits import MEMBERS_MAX
 from lanyinglog.net.address import PORT_MAX, Address, parse_node_id
 from lanyinglog.push.webhooks.webhook import GROUP_PREFIX

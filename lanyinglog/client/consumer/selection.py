@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 
-from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import Cursor, check_filters, parse_before, parse_start, parse_until
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.positions import names_logs, parse_positions
 from lanyinglog.format.routes import MAIN, Routes, in_words
+from lanyinglog.format.topics import refuse_mqtt_wildcards
 from lanyinglog.wire.requests import Origin, Start
 
 StartAt = str | int | datetime | Mapping[str, int]

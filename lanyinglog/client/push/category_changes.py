@@ -51,8 +51,8 @@ async def _remove(client: LogAccess, name: str) -> bool:
     before = parse_row(rows[key], Category.from_json) or Category(name)
     if before.opt_in and STRICT_CATEGORIES_KEY not in rows:
         raise BadRequest(
-            f"{name} needs consent, and once it is removed it would reach users who never consented: first turn strict"
-            " categories on, or set its opt-in to false"
+            f"{name} needs consent, and once it is removed it would reach users who never consented: keep it, or if"
+            " that is meant, first set its opt-in to false"
         )
     conditions = [Condition.row(SETUP_TABLE, read, row.seq) for read, row in rows.items()]
     await setup._announce("category_remove", name)

@@ -14,7 +14,6 @@ from typing import Any, Protocol
 
 import anyio
 
-from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.client.consumer.cursor import parse_start
 from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.client.consumer.worker import Jobs
@@ -34,6 +33,7 @@ from lanyinglog.format.groups import backoff_ms
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.format.tables import SECRETS_TABLE, Change
+from lanyinglog.format.topics import refuse_mqtt_wildcards
 from lanyinglog.push.drill import DRILL_KEY
 from lanyinglog.push.http import json_object
 from lanyinglog.push.names import EVENTS_TOPIC, SETUP_TABLE

@@ -13,11 +13,12 @@ from lanyinglog.access.rights import Rights
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.fate import FATES_LIMIT, FATES_LIMIT_MAX, JOBS_LIMIT, JOBS_LIMIT_MAX, Fate, Fates, JobState
 from lanyinglog.format.groups import check_group
+from lanyinglog.format.topics import check_filter
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
 from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.starts import LOG, client_of
 from lanyinglog.gateway.routing.json_schema import COUNT, FLAG, TEXT, array_of, object_of, or_null
-from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, GROUP_SCHEMA, Parameter, integer, number, topic_filter
+from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, GROUP_SCHEMA, Parameter, integer, number
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
@@ -50,7 +51,7 @@ SCHEMAS = {
 }
 _OF_FATE = (
     integer("seq", "The message's seq. Give this, or filter.", least=1),
-    Parameter("filter", "A topic or filter, whose newest messages are described.", topic_filter, FILTER_SCHEMA),
+    Parameter("filter", "A topic or filter, whose newest messages are described.", check_filter, FILTER_SCHEMA),
     Parameter("key", "With filter: only messages with this key.", str, TEXT),
     number("limit", "With filter: the most messages.", least=1, most=FATES_LIMIT_MAX, default=FATES_LIMIT, whole=True),
     LOG,

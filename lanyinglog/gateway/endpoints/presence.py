@@ -13,10 +13,11 @@ import h11
 import trio
 
 from lanyinglog.errors import Forbidden, LanyingError
+from lanyinglog.format.topics import check_filter
 from lanyinglog.gateway.http.headers import weights
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
 from lanyinglog.gateway.reads import sse
-from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter, topic_filter
+from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter
 from lanyinglog.gateway.routing.request import TOKEN, Request
 from lanyinglog.gateway.routing.route import Route, Tag
 from lanyinglog.gateway.routing.route_rules import Rule
@@ -24,7 +25,7 @@ from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.session.presence.lists import ServedWatch
 from lanyinglog.wire.presence import PresenceUpdate
 
-_FILTER = Parameter("filter", "A topic or filter that subscriptions must cover.", topic_filter, FILTER_SCHEMA)
+_FILTER = Parameter("filter", "A topic or filter that subscriptions must cover.", check_filter, FILTER_SCHEMA)
 
 
 async def _present(request: Request) -> Response | None:

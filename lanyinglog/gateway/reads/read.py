@@ -15,6 +15,7 @@ import trio
 from lanyinglog.errors import BadRequest, Busy, CorruptEntry, NoLeader
 from lanyinglog.format.positions import LOG_PATTERN, format_positions
 from lanyinglog.format.routes import MAIN
+from lanyinglog.format.topics import check_filter
 from lanyinglog.gateway.http.responses import JSON, Response
 from lanyinglog.gateway.reads.cursor import PORTION_BYTES, HttpCursor, ReaderEvent, parse_after, parse_start
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
@@ -33,7 +34,7 @@ from lanyinglog.gateway.reads.starts import (
     parse_resume,
     readers_of,
 )
-from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter, number, topic_filter
+from lanyinglog.gateway.routing.parameters import FILTER_SCHEMA, Parameter, number
 from lanyinglog.gateway.routing.request import Request
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.interfaces import ReadableLog
@@ -69,7 +70,7 @@ FROM = replace(
 FILTER = Parameter(
     "filter",
     "Topic filter, such as orders.eu, orders.* or orders.>. May be repeated. Default: all topics.",
-    topic_filter,
+    check_filter,
     FILTER_SCHEMA,
     default=[">"],
     many_max=FILTERS_MAX,

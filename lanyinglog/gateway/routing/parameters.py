@@ -12,12 +12,11 @@ from datetime import datetime
 from typing import Any, Literal
 from urllib.parse import unquote, unquote_plus
 
-from lanyinglog.client.arguments import refuse_mqtt_wildcards
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.tables import encode_key, encode_prefix
-from lanyinglog.format.topics import NOT_RESERVED, PUSH_PREFIX, check_filter, check_published
+from lanyinglog.format.topics import NOT_RESERVED, PUSH_PREFIX, check_filter, check_published, refuse_mqtt_wildcards
 from lanyinglog.gateway.routing.url_names import parse_name
 from lanyinglog.text.values import as_datetime, parse_count, parse_duration, parse_time
 
@@ -125,12 +124,6 @@ def switch(name: str, value: str, text: str) -> Parameter:
     return Parameter(name, text, parse, {"const": value})
 
 
-def topic_filter(text: str) -> str:
-    """Parses a filter of topics to read."""
-    refuse_mqtt_wildcards(check_filter(text))
-    return text
-
-
 def last_topic(text: str) -> str:
     """Parses the topic after which a listing continues. Any text is valid, because it is only compared."""
     return text
@@ -146,7 +139,7 @@ def key_prefix(text: str) -> str:
     return encode_prefix(text).decode()
 
 
-_NAME_PARSERS = frozenset({check_published, topic_filter, last_topic, check_group, row_key, key_prefix})
+_NAME_PARSERS = frozenset({check_published, check_filter, last_topic, check_group, row_key, key_prefix})
 """A parameter with one of these may contain a user's name, so its spelling is checked."""
 _LAST_CHARACTER = chr(0x10FFFF)
 """It ends the text after which a listing by prefix begins, which is nobody's name."""
@@ -191,7 +184,10 @@ def _parsed(parameter: Parameter, written: str, text: str) -> Any:
     """Parses ``text`` as the value of ``parameter``. A topic, a group or a key is also checked as it is ``written``."""
     if parameter.parse not in _NAME_PARSERS or (parameter.parse is last_topic and text.endswith(_LAST_CHARACTER)):
         return parameter.parse(text)
-    return parse_name(parameter.name, written, text, parameter.parse, is_key=parameter.parse in (row_key, key_prefix))
+    name = parse_name(parameter.name, written, text, parameter.parse, is_key=parameter.parse in (row_key, key_prefix))
+    if parameter.parse is check_filter:
+        refuse_mqtt_wildcards(name)  # not in `parse_name`, which would advise to escape the wildcard
+    return name
 
 
 def _value(parameter: Parameter, given: Sequence[Any]) -> Any:

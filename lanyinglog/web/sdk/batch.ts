@@ -236,7 +236,7 @@ function storedHeaders(packed: Uint8Array): Headers {
 export function checkFilter(filter: string): string {
   if (typeof filter !== "string") throw badRequest(`a filter is text, not ${described(filter)}`)
   if (/(^|[./])[#+]($|[./])/.test(filter))
-    throw new LanyingError("bad_topic", `${filter} has a wildcard of MQTT, whose a/+/# is a.*.> here`)
+    throw new LanyingError("bad_topic", `${filter} has a wildcard of MQTT, whose a/+/# is a.*.> here: write * or >`)
   const { length } = toBytes(filter)
   if (length <= 255) return filter
   const plain = toBytes(filter.replace(/%[0-9A-F]{2}/g, "%")).length

@@ -1,5 +1,5 @@
 /** Conditional writes: checks conditions, gives them their era, and explains a refusal (docs/protocol.md, "Conditions"). */
-import type { Draft } from "./batch.js"
+import { type Draft, checkFilter } from "./batch.js"
 import { pack } from "./codec.js"
 import { LanyingError, badRequest, checkOptions, isRefusal } from "./errors.js"
 import type { SeenSeqs } from "./lineage.js"
@@ -54,7 +54,7 @@ export function checkCondition(condition: Condition): Condition {
     throw badRequest("a condition is { table, key, seq } or { filter, seq }")
   if (!Number.isSafeInteger(seq) || seq < 0)
     throw badRequest(`a condition's seq is a whole number such as row.seq, or 0 for none, not the ${typeof seq} ${seq}`)
-  if (!isRow) return { filter, seq }
+  if (!isRow) return { filter: checkFilter(filter), seq }
   tableTopic(table)
   return { table, key: checkKey(key), seq }
 }

@@ -1,5 +1,5 @@
 /** Conditional writes: checks conditions, gives them their era, and explains a refusal (docs/protocol.md, "Conditions"). */
-import type { Draft } from "./batch.js";
+import { type Draft } from "./batch.js";
 import { LanyingError } from "./errors.js";
 import type { SeenSeqs } from "./lineage.js";
 export declare const CONDITIONS_MAX = 256;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources c5c6e5868f71e973 */
+/* lanyinglog, Apache-2.0, sources adca2e9c819cbdf2 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
