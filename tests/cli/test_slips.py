@@ -199,10 +199,15 @@ def is_set(ways):
     return ways.name in [category.name for category in ways.client.push.categories()]
 
 
+@pytest.mark.parametrize("is_strict", [False, True])
 @pytest.mark.parametrize("way", ["python", "http", JS])
-def test_removing_a_category_does_not_end_its_opt_in(ways, way):
+def test_removing_a_category_does_not_end_its_opt_in(ways, way, is_strict):
     ways.client.push.set_category(ways.name, opt_in=True)
-    told = ways.call(way, REMOVE)
+    ways.client.push.set_strict_categories(is_strict)
+    try:
+        told = ways.call(way, REMOVE)
+    finally:
+        ways.client.push.set_strict_categories(False)
     assert told.startswith("refused") and "never consented" in told and is_set(ways)
     ways.client.push.set_category(ways.name, opt_in=False)
     assert ways.call(way, REMOVE) == "" and not is_set(ways)
@@ -225,16 +230,6 @@ def test_removing_a_category_with_opt_in_needs_a_yes(ways):
     ways.client.push.set_category(ways.name, opt_in=True)
     assert ways.cli(f"category remove {ways.name}").endswith("Confirm with --yes") and is_set(ways)
     assert ways.call("cli", REMOVE) == "" and not is_set(ways)
-
-
-@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
-def test_under_strict_categories_one_with_opt_in_can_be_removed(ways, way):
-    ways.client.push.set_category(ways.name, opt_in=True)
-    ways.client.push.set_strict_categories(True)
-    try:
-        assert ways.call(way, REMOVE) == "" and not is_set(ways)
-    finally:
-        ways.client.push.set_strict_categories(False)
 
 
 @pytest.mark.parametrize("way", ["cli", "python", "http", JS])
@@ -343,8 +338,24 @@ def test_a_repetition_with_more_messages_gets_the_seqs_of_the_first(ways):
         assert ways.reply["acknowledged"] == 1 and ways.reply["first_seq"] == ways.reply["last_seq"]
 
 
-GUARDED = {"messages": [{"topic": "a", "payload": "b"}], "conditions": [{"filter": "orders.#", "last_seq": 0}]}
+def guarded_post(**position):
+    body = {"messages": [{"topic": "a", "payload": "b"}], "conditions": [{"filter": "orders.#", **position}]}
+    return f"POST messages '{json.dumps(body)}'"
+
+
 JS_GUARD = "{ conditions: [{ filter: 'orders.#', seq: 0 }] }"
+
+
+@pytest.mark.parametrize("way", ["cli", "python", "http", JS])
+def test_a_topic_that_looks_like_a_filter_of_mqtt_can_have_its_own_condition(ways, way):
+    calls = {
+        "cli": "publish NAME.# tea --if-last-seq 0",
+        "python": "client.publish('NAME.#', 'tea', if_last_seq=0)",
+        "http": "POST topics/NAME.%23?if_last_seq=0 tea",
+        "js": "client.publish('NAME.#', 'tea', { ifLastSeq: 0 })",
+    }
+    assert ways.call(way, calls) == ""
+    assert ways.count(f"{ways.name}.*") == 1
 
 
 def test_a_url_with_a_wildcard_of_mqtt_gets_no_advice_to_escape_it(ways):
@@ -361,7 +372,8 @@ def test_a_url_with_a_wildcard_of_mqtt_gets_no_advice_to_escape_it(ways):
         ("python", "client.delayed('orders.#')", "a.*.>"),
         ("python", "client.fates('orders.#')", "a.*.>"),
         ("python", "lanyinglog.Condition.last_seq('orders.#', 0)", "a.*.>"),
-        ("http", f"POST messages '{json.dumps(GUARDED)}'", "a.*.>"),
+        ("http", guarded_post(last_seq=0), "a.*.>"),
+        ("http", guarded_post(after="0"), "a.*.>"),
         pytest.param("js", f"client.publishBatch([['a', 'b']], {JS_GUARD})", "a.*.>", marks=needs_node),
         ("http", "POST groups/NAME/fetch?filter=orders.%2B.paid", "a.*.>"),
         *(

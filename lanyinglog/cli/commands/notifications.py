@@ -162,13 +162,12 @@ def list_categories(client: Client, form: str) -> None:
 @with_client()
 def remove_category(name: str, yes: bool, client: Client, form: str) -> None:
     """Remove the rules of the category NAME. It then has no cap and no quiet hours, and needs no opt-in."""
+    remove = client.push.remove_category
     if any(known.name == name and known.opt_in for known in client.push.categories()):
         if not yes:
             output.confirm(f"The category {name} is only for users who have consented. Remove that rule with it?")
-        # The yes names the opt-in. Under strict categories it stays to the end, so that nobody else is reached.
-        if not client.push.has_strict_categories():
-            client.push.set_category(name, opt_in=False)
-    if not client.push.remove_category(name):
+        remove = client.push._remove_category_and_opt_in
+    if not remove(name):
         raise BadRequest(f"there is no category {name}: see {command('category list')}")
     output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)
 

@@ -32,6 +32,7 @@ class BlockingNotifications(ReopeningWrapper[Notifications]):
     set_category = blocking_method(Notifications.set_category)
     categories = blocking_method(Notifications.categories)
     remove_category = blocking_method(Notifications.remove_category)
+    _remove_category_and_opt_in = blocking_method(Notifications._remove_category_and_opt_in)
     set_strict_categories = blocking_method(Notifications.set_strict_categories)
     has_strict_categories = blocking_method(Notifications.has_strict_categories)
     _check_category = blocking_method(Notifications._check_category)

@@ -12,7 +12,7 @@ from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format.conditions import Condition
 from lanyinglog.format.notifications import check_category, compact_json
-from lanyinglog.format.tables import delete, put
+from lanyinglog.format.tables import put
 from lanyinglog.push.names import SETUP_TABLE, STRICT_CATEGORIES_KEY, STRICTNESS_KEYS, category_key
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.vendor_categories import check_settings
@@ -28,9 +28,9 @@ async def change_category(client: LogAccess, name: str, rules: Mapping[str, Any]
     return await _retrying(partial(_change, client, check_category(name), rules))
 
 
-async def remove_category(client: LogAccess, name: str) -> bool:
-    """Removes the category ``name``, and returns whether it was set. Raises `BadRequest` if that ends an opt-in."""
-    return await _retrying(partial(_remove, client, check_category(name)))
+async def remove_category(client: LogAccess, name: str, *, may_end_opt_in: bool) -> bool:
+    """Removes the category ``name``, and returns whether it was set."""
+    return await _retrying(partial(_remove, client, check_category(name), may_end_opt_in))
 
 
 async def _retrying(attempt: Callable[[], Awaitable[T]]) -> T:
@@ -43,20 +43,20 @@ async def _retrying(attempt: Callable[[], Awaitable[T]]) -> T:
     return await attempt()
 
 
-async def _remove(client: LogAccess, name: str) -> bool:
+async def _remove(client: LogAccess, name: str, may_end_opt_in: bool) -> bool:
     setup, key = client.table(SETUP_TABLE), category_key(name)
-    rows = await setup.get_many([key, STRICT_CATEGORIES_KEY], linearizable=True)
-    if key not in rows:
+    row = await setup.get(key, linearizable=True)
+    if row is None:
         return False
-    before = parse_row(rows[key], Category.from_json) or Category(name)
-    if before.opt_in and STRICT_CATEGORIES_KEY not in rows:
+    before = parse_row(row, Category.from_json) or Category(name)
+    if before.opt_in and not may_end_opt_in:
+        # Also under strict categories, because those may be turned off later.
         raise BadRequest(
-            f"{name} needs consent, and once it is removed it would reach users who never consented: keep it, or if"
+            f"{name} needs consent, and once it is removed it could reach users who never consented: keep it, or if"
             " that is meant, first set its opt-in to false"
         )
-    conditions = [Condition.row(SETUP_TABLE, read, row.seq) for read, row in rows.items()]
     await setup._announce("category_remove", name)
-    await client.publish_batch([delete(SETUP_TABLE, key)], conditions=conditions)
+    await setup.delete(key, if_seq=row.seq)
     return True
 
 

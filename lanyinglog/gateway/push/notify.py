@@ -89,9 +89,7 @@ async def _set_category(request: Request) -> Response:
 
 
 async def _remove_category(request: Request) -> Response:
-    """Remove the rules of a category. One with opt_in is refused unless categories are strict. It needs a key with
-    --admin.
-    """
+    """Remove the rules of a category. One with opt_in is refused. It needs a key with --admin."""
     return as_json({"found": await push_of(request).remove_category(request.values[_CATEGORY.name])})
 
 

@@ -22,6 +22,7 @@ from lanyinglog.format.json_lines import from_row
 from lanyinglog.format.notifications import Notification
 from lanyinglog.format.positions import names_logs, parse_positions
 from lanyinglog.format.routes import MAIN, Routes
+from lanyinglog.format.topics import check_filter, refuse_mqtt_wildcards
 from lanyinglog.gateway.http.etags import parse_etag
 from lanyinglog.gateway.routing.row_json import parse_change
 from lanyinglog.gateway.writes.trace_context import Item
@@ -158,6 +159,7 @@ def _condition(row: object, position: int, routes: Routes) -> Condition:
             case {"filter": str(filter), "last_seq": seq, **others} if not others:
                 return Condition.last_seq(filter, _seq(seq, "last_seq", "after"))
             case {"filter": str(filter), "after": str(after), **others} if not others:
+                refuse_mqtt_wildcards(filter)
                 return nothing_after(filter, after, routes)
         raise BadRequest(f"{_FORMS}, but it is {row!r:.200}")
     except BadRequest as error:
@@ -174,7 +176,7 @@ def nothing_after(filter: str, position: str, routes: Routes) -> Condition:
     """Builds the condition that no message after ``position`` matches ``filter``. The position is a seq, or the
     ``after`` of a read of any logs.
     """
-    Condition.last_seq(filter, 0)
+    check_filter(filter)
     positions = parse_positions(position, seq_min=0)
     log = routes.logs_of([filter])[0] if names_logs(position) else MAIN
     if log not in positions:

@@ -46,15 +46,22 @@ export class Conflict extends Refusal {}
 /** The error for a condition that the log can't check. Nothing was stored. Its code is `unverifiable_condition`. */
 export class UnverifiableCondition extends Refusal {}
 
-/** Returns a copy of `condition` if it is valid. The syntax of a filter is checked by the node. */
+/** Returns a copy of `condition` if it is valid. The node checks the rest of a filter's syntax. */
 export function checkCondition(condition: Condition): Condition {
+  const copy = checkFields(condition)
+  if ("filter" in copy) checkFilter(copy.filter)
+  return copy
+}
+
+/** As `checkCondition`, but the filter may be any topic. */
+function checkFields(condition: Condition): Condition {
   const { table, key, filter, seq } = { ...condition } as Record<"table" | "key" | "filter", string> & { seq: number }
   const isRow = table !== undefined || key !== undefined
   if (isRow ? filter !== undefined : typeof filter !== "string")
     throw badRequest("a condition is { table, key, seq } or { filter, seq }")
   if (!Number.isSafeInteger(seq) || seq < 0)
     throw badRequest(`a condition's seq is a whole number such as row.seq, or 0 for none, not the ${typeof seq} ${seq}`)
-  if (!isRow) return { filter: checkFilter(filter), seq }
+  if (!isRow) return { filter, seq }
   tableTopic(table)
   return { table, key: checkKey(key), seq }
 }
@@ -78,7 +85,7 @@ export function incrementOf(table: string, key: string, by: number | bigint = 1,
  */
 export function conditionOf(options: object | undefined, name: string, subject: object): Condition[] {
   if (!options || !(name in options)) return []
-  return [checkCondition({ ...subject, seq: (options as Record<string, number>)[name] } as Condition)]
+  return [checkFields({ ...subject, seq: (options as Record<string, number>)[name] } as Condition)]
 }
 
 /** Returns the checked conditions in the option `conditions`. */

@@ -46,7 +46,7 @@ export declare class Conflict extends Refusal {
 /** The error for a condition that the log can't check. Nothing was stored. Its code is `unverifiable_condition`. */
 export declare class UnverifiableCondition extends Refusal {
 }
-/** Returns a copy of `condition` if it is valid. The syntax of a filter is checked by the node. */
+/** Returns a copy of `condition` if it is valid. The node checks the rest of a filter's syntax. */
 export declare function checkCondition(condition: Condition): Condition;
 /** The two parts of an increment: the put of a placeholder, and its condition. */
 export declare function incrementOf(table: string, key: string, by?: number | bigint, options?: {}): [Draft, Increment];

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources adca2e9c819cbdf2 */
+/* lanyinglog, Apache-2.0, sources a3441258b6a8f92c */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -32,10 +32,7 @@ export interface Categories {
   /** Creates the category, or changes the given rules of it. */
   set(name: string, rules?: CategoryRules): Promise<Category>
   list(): Promise<Category[]>
-  /**
-   * Removes the category's rules, and resolves to whether it had been set. Throws `bad_request` for one with `optIn`,
-   * unless categories are strict.
-   */
+  /** Removes the category's rules, and resolves to whether it had been set. Throws for one with `optIn`. */
   remove(name: string): Promise<boolean>
 }
 
