@@ -569,7 +569,6 @@ export const parts = [
   FrameReader,
   InflightJobs,
   Sequencer,
-  checkFilter,
   draftOf,
   encodeBatch,
   encodeFrame,

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a3441258b6a8f92c */
+/* lanyinglog, Apache-2.0, sources 27553408f2d1917a */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

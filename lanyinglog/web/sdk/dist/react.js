@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a3441258b6a8f92c */
+/* lanyinglog, Apache-2.0, sources 27553408f2d1917a */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
