@@ -591,7 +591,9 @@ def test_the_dashboard_shows_a_spent_quota_and_javascript_sets_vendor_categories
         stored, listed, removed = browser.run("""
             const { categories } = await (await import("/lanyinglog.js")).connect(location.origin.replace("http", "ws"))
             const stored = await categories.set("订单", { optIn: true, vendor: { xiaomi: { channel_id: 1042 } } })
-            return [stored, await categories.list(), await categories.remove("订单")]
+            const listed = await categories.list()
+            await categories.set("订单", { optIn: false })
+            return [stored, listed, await categories.remove("订单")]
         """)
         for key in rows:
             client.table(STATUS_TABLE).delete(key)
