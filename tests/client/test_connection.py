@@ -9,12 +9,13 @@ import trio
 
 from lanyinglog.client.network.connection import SEND_BYTES, SEND_BYTES_MAX, NodeConnection
 from lanyinglog.client.network.discovery import Servers
-from lanyinglog.client.network.failures import ConnectionLost
+from lanyinglog.client.network.failures import ConnectionLost, FailureKind
 from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.client.network.watcher import Watcher
 from lanyinglog.client.timing import Timing
-from lanyinglog.errors import Busy
+from lanyinglog.errors import Busy, Forbidden
 from lanyinglog.net.address import Address
+from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.connection import Connection, ConnectionRole
 from lanyinglog.wire.replies import ConnectionLimits, Error, OperationReply, Pong, Welcome
 from lanyinglog.wire.requests import PROTOCOL_VERSION, Hello, OperationRequest, Ping
@@ -78,6 +79,17 @@ async def test_nobody_writes_to_the_socket_behind_the_end(last: bytes | None) ->
         with pytest.raises(ConnectionLost):
             await conn.receive()
         assert not conn.may_send_now
+
+
+async def test_the_closing_error_comes_after_the_replies_of_the_same_read() -> None:
+    conn = conn_over(Script(*node_says(to_frame(Pong(), 1) + to_frame(Error.of(Forbidden("reconnect")), 0))))
+    conn.welcome = await conn._greet()
+    assert await conn.receive() == [(1, Pong())]
+    assert conn.may_have_ended
+    for step in (conn.receive, lambda: conn.send(Ping(), 2)):
+        with pytest.raises(ConnectionLost, match="reconnect") as lost:
+            await step()
+        assert lost.value.kind is FailureKind.UNAUTHORIZED
 
 
 class Slow(Script):

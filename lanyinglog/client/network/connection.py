@@ -133,6 +133,7 @@ class NodeConnection:
         self._unread: list[Received] = []  # what arrived together with a reply, after it
         self._unwritten = b""  # the unwritten wire bytes of a frame that `send_now` started
         self._ended: str | None = None  # why the connection can no longer send
+        self._closing_kind: FailureKind | None = None  # of the node's closing error, once that has arrived
         self._greeted = False
         if socket is not None:
             notice_fork()
@@ -209,6 +210,8 @@ class NodeConnection:
         received: list[Received] = []
         while not received:
             received = await self.receive()
+        if self._closing_kind is not None:  # or a pool would replace the connection at once, without a pause
+            raise self._end()
         first = received[0].message
         if not isinstance(first, Welcome):
             raise ConnectionLost(f"{self.address} sent no welcome")
@@ -227,6 +230,8 @@ class NodeConnection:
 
         A write that is sent on a connection which the node has closed would have an unknown outcome for no reason.
         """
+        if self._closing_kind is not None:
+            return True
         if self._status_request is not None:
             return False
         if self._reader is not None and self._reader.has_unread:
@@ -295,7 +300,11 @@ class NodeConnection:
         while self._ping_written is not None:
             await self._ping_written.wait()
         if self._ended is not None:
-            raise ConnectionLost(self._ended)  # the receiving task has noticed first
+            raise self._end()  # the receiving task has noticed first
+
+    def _end(self) -> ConnectionLost:
+        assert self._ended is not None
+        return ConnectionLost(self._ended, self._closing_kind or FailureKind.CLOSED)
 
     async def _send_parts(self, parts: Sequence[bytes | memoryview]) -> None:
         if self._half_sent:
@@ -331,10 +340,15 @@ class NodeConnection:
             chunk, rest = rest[: self._chunk_bytes], rest[self._chunk_bytes :]
 
     async def receive(self) -> list[Received]:
-        """Waits for bytes and returns the messages that they complete, possibly none. Cancel-safe."""
+        """Waits for bytes and returns the messages that they complete, possibly none. Cancel-safe.
+
+        It raises the node's closing error only when it has returned all messages before that.
+        """
         if self._unread:
             messages, self._unread = self._unread, []
             return messages
+        if self._closing_kind is not None:
+            raise self._end()
         waits_since = 0.0 if self._meter is None else self._now()
         try:
             session = self._tls
@@ -371,7 +385,10 @@ class NodeConnection:
                 if message.code == UnsupportedVersion.code and not self._greeted:
                     raise message.exception()
                 self._ended = f"{self.address} closed the connection: {message.message}"
-                raise ConnectionLost(self._ended, kind_of(message.exception()))
+                self._closing_kind = kind_of(message.exception())
+                messages = messages[:-1]  # the protocol allows nothing after it
+                if not messages:
+                    raise self._end()
             if request == 0 and isinstance(message, RoutesChanged):
                 self.routes_changed = True
                 self.on_routes(message.version)
