@@ -11,13 +11,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from client.loopback import loopback
 from support.cli_process import Result, run
+from support.client import scripted_nodes
 from support.ports import free_port
 
 import lanyinglog
 from lanyinglog.access.certificates import MARK
 from lanyinglog.access.tokens import new_key
 from lanyinglog.cli.program import run as run_here
+from lanyinglog.wire.codec import to_frame
+from lanyinglog.wire.replies import OperationReply
+from lanyinglog.wire.requests import OperationRequest
 
 
 class Closed:
@@ -158,6 +163,23 @@ def test_a_key_that_was_replaced_signs_no_token(node: Closed, capsys: pytest.Cap
     assert run_here(["token", "web.pem", "anna", "--server", node.server]) == 2
     told = capsys.readouterr()
     assert told.out == "" and "Is web.pem the current key of web?" in told.err
+
+
+def test_a_private_key_is_kept_while_the_cluster_may_have_its_public_key(capsys: pytest.CaptureFixture[str]) -> None:
+    refuse = scripted_nodes.lost_then(scripted_nodes.FORBIDDEN)
+
+    def answer(request, message):
+        if message.verb == "key_set":
+            return refuse(request, message)
+        return [to_frame(OperationReply({"rows": [], "more": False}), request)]
+
+    with loopback() as cluster:
+        server = cluster.serve(scripted_nodes.node({OperationRequest: answer}))
+        assert run_here(["key", "add", "lost", "--server", server]) == 1
+        told = capsys.readouterr().err
+        assert "an earlier attempt" in told and "lost.pem" in told
+        assert run_here(["key", "add", "refused", "--server", server]) == 1
+    assert [file.name for file in Path().glob("*.pem")] == ["lost.pem"]
 
 
 def test_a_browser_gets_the_token_where_other_users_do_not_see_it(node: Closed, tmp_path: Path) -> None:

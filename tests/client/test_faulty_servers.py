@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 import anyio
@@ -14,12 +15,16 @@ from client.loopback import QUICK, Loopback
 from msgspec import structs
 from support.client.scenarios import ending, go, read_all
 from support.client.scripted_nodes import (
+    FORBIDDEN,
+    FORBIDDEN_TRANSACTIONS,
     LEADS,
     TOO_OLD_WELCOME,
     WELCOME,
     Handler,
     error,
+    forbids_transaction,
     item,
+    lost_then,
     node,
     push,
     says,
@@ -33,6 +38,7 @@ from lanyinglog.errors import (
     BadBatch,
     ContinuityError,
     Forbidden,
+    LanyingError,
     NotSent,
     Outcome,
     OutcomeUnknown,
@@ -53,7 +59,7 @@ from lanyinglog.wire.replies import (
     Subscribed,
     Unsubscribed,
 )
-from lanyinglog.wire.requests import Hello, OperationRequest, Ping, Publish, Status, Subscribe
+from lanyinglog.wire.requests import Delay, Hello, OperationRequest, Ping, Publish, Status, Subscribe
 
 
 async def closes(stream: trio.SocketStream) -> None:
@@ -399,3 +405,81 @@ def test_a_forbidden_message_fails_alone(cluster: Loopback, backend: str) -> Non
         assert ends == {0: None, 1: None, 2: Forbidden, 3: None}
 
     go(backend, main)
+
+
+WRITES = {
+    "publish": lambda client: client.publish("t", b"x"),
+    "publish_once": lambda client: client.publish_once("order-1", [("t", b"x")]),
+    "publish_later": lambda client: client.publish_later("t", b"x", delay=60),
+    "operation": lambda client: client.ask("key_remove", key="cert:ops"),
+}
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+def test_a_reply_counts_although_the_closing_error_arrives_with_it(cluster, backend, write):
+    """A node ends the connection right after its reply if the request has taken away the client's own rights."""
+    asked = []
+
+    def reply_and_close(request, message):
+        asked.append(message)
+        if len(asked) > 1:
+            return [to_frame(FORBIDDEN, request)]
+        reply = OperationReply({"key": "cert:ops"}) if isinstance(message, OperationRequest) else Acked(1, 1, 1)
+        return [to_frame(reply, request) + error("forbidden")]
+
+    async def main():
+        server = cluster.serve(node(dict.fromkeys((Publish, Delay, OperationRequest), reply_and_close)))
+        async with lanyinglog.connect([server], timing=QUICK, timeout=5) as client:
+            await write(client)
+            assert len(asked) == 1
+            with pytest.raises(Forbidden) as raised:
+                await write(client)
+            assert raised.value.outcome is Outcome.DEFINITE
+
+    go(backend, main)
+
+
+@pytest.mark.parametrize("name", WRITES)
+def test_a_write_that_is_forbidden_after_a_lost_reply_may_have_happened(cluster, name):
+    async def main():
+        server = cluster.serve(node(dict.fromkeys((Publish, Delay, OperationRequest), lost_then(FORBIDDEN))))
+        async with lanyinglog.connect([server], timing=QUICK, timeout=5) as client:
+            with pytest.raises(LanyingError, match="an earlier attempt") as raised:
+                await WRITES[name](client)
+        assert FORBIDDEN.message in raised.value.message
+        assert raised.value.outcome is Outcome.UNKNOWN
+        assert type(raised.value) is (Forbidden if name == "operation" else OutcomeUnknown)
+
+    go("trio", main)
+
+
+@pytest.mark.parametrize(("how", "outcome"), FORBIDDEN_TRANSACTIONS.values(), ids=FORBIDDEN_TRANSACTIONS)
+def test_a_forbidden_transaction_may_be_stored_only_after_a_lost_reply(cluster, how, outcome):
+    async def main():
+        async with lanyinglog.connect([cluster.serve(forbids_transaction(**how))], timing=QUICK, timeout=5) as client:
+            with suppress(LanyingError):  # the scripted node lets no worker leave
+                async with client.work("g", "t") as jobs:
+                    job = await anext(jobs)
+                    with pytest.raises(Forbidden) as raised:
+                        async with jobs.transaction(job) as result:
+                            result.publish("out", b"x")
+        assert raised.value.outcome is outcome
+
+    go("trio", main)
+
+
+def test_a_node_that_closes_right_after_its_welcome_is_asked_with_pauses(cluster):
+    greetings = []
+
+    def welcome_and_close(request, message):
+        greetings.append(message)
+        assert len(greetings) < 500
+        return [to_frame(WELCOME, 0) + error("shutting_down")]
+
+    async def main():
+        async with lanyinglog.connect([cluster.serve(node({Hello: welcome_and_close}))], timeout=1) as client:
+            with pytest.raises(Unavailable, match="because I say so"):
+                await client.topics()
+        assert len(greetings) < 30
+
+    go("trio", main)

@@ -96,6 +96,11 @@ const cases = {
     return ending((await open(server, { tls: { ca, cert, key }, timeout: 5 })).subscribe("t").next())
   },
   cancelled: async () => ending((await open(servers)).ask("delay_cancel", { id: 1, due: 1 })),
+  "key removed": async () => {
+    const client = await open(servers)
+    const remove = () => ending(client.ask("key_remove", { key: "web" }))
+    return [await remove(), await remove()]
+  },
   /** How a write, a subscription and a read end. */
   "too old": async () => {
     const client = await open(servers, { timeout: 5 })
@@ -196,6 +201,13 @@ const cases = {
     let late
     await jobs.transaction(job, (result) => void (late = after(0.1).then(() => result.publish("t", "x"))))
     return late.then(() => "lost", () => "refused") // prettier-ignore
+  },
+  transaction: async () => {
+    const jobs = (await open(servers)).work("g", "t")
+    const { value: job } = await jobs.next()
+    let ended
+    await job.run(async () => (ended = await ending(jobs.transaction(job, (result) => result.publish("out", "x")))))
+    return ended
   },
   /** One is refused, and the other one does not come. */
   "bad token": async () => {

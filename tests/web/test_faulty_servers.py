@@ -13,12 +13,16 @@ from client.loopback import loopback
 from msgspec import structs
 from support.certificates import Authority
 from support.client.scripted_nodes import (
+    FORBIDDEN,
+    FORBIDDEN_TRANSACTIONS,
     LEADS,
     TOO_OLD_WELCOME,
     WELCOME,
     Reply,
     error,
+    forbids_transaction,
     item,
+    lost_then,
     node,
     push,
     says,
@@ -146,15 +150,17 @@ def test_an_encrypted_node_that_is_far_away_is_reached(clock: VirtualClock, tmp_
 
 
 def test_a_cancellation_without_an_answer_does_not_say_that_the_message_came(clock: VirtualClock) -> None:
-    asked: list[int] = []
-
-    def answer(request: int, message: WireMessage) -> list[bytes]:
-        asked.append(request)
-        if len(asked) == 1:
-            raise trio.BrokenResourceError
-        return [to_frame(OperationReply({"found": False}), request)]
-
+    answer = lost_then(OperationReply({"found": False}))
     assert result_of(clock, "cancelled", clock.serve(node({OperationRequest: answer}))) == "unavailable unknown"
+
+
+def test_a_delayed_message_that_is_forbidden_after_a_lost_reply_may_be_stored(clock: VirtualClock) -> None:
+    assert result_of(clock, "later", clock.serve(node({Delay: lost_then(FORBIDDEN)}))) == ["outcome_unknown unknown"]
+
+
+def test_an_operation_that_is_forbidden_after_a_lost_reply_may_have_happened(clock: VirtualClock) -> None:
+    server = clock.serve(node({OperationRequest: lost_then(FORBIDDEN)}))
+    assert result_of(clock, "key removed", server) == ["forbidden unknown", "forbidden definite"]
 
 
 def test_a_server_that_is_too_old_is_refused_with_advice(clock: VirtualClock) -> None:
@@ -345,6 +351,11 @@ def test_a_worker_takes_no_job_after_a_failure_until_it_is_asked_again(clock: Vi
 def test_what_comes_after_its_transaction_is_refused(clock: VirtualClock) -> None:
     """It was dropped in silence, for example if a program had forgotten an `await`."""
     assert result_of(clock, "late result", clock.serve(node(hands_out(clock)))) == "refused"
+
+
+@pytest.mark.parametrize(("how", "outcome"), FORBIDDEN_TRANSACTIONS.values(), ids=FORBIDDEN_TRANSACTIONS)
+def test_a_forbidden_transaction_may_be_stored_only_after_a_lost_reply(clock, how, outcome):
+    assert result_of(clock, "transaction", clock.serve(forbids_transaction(**how))) == f"forbidden {outcome}"
 
 
 def test_a_job_is_lost_when_its_worker_is_closed(clock: VirtualClock) -> None:

@@ -19,7 +19,7 @@ from lanyinglog.cli.connect import Client, Connect, with_client, with_connect
 from lanyinglog.cli.options import Command, Decorator, command_here, parsed_by, stacked, warn_if_typed
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import parse_age, parse_size
-from lanyinglog.errors import BadRequest, BadToken, ConfigError
+from lanyinglog.errors import BadRequest, BadToken, ConfigError, Outcome
 from lanyinglog.format.key_fields import QUOTAS, ROOM_KINDS, TABLE_RIGHTS
 from lanyinglog.format.rooms import ROOM, ROOMS_TABLE, check_role, check_user, unknown_placeholder
 from lanyinglog.format.tables import check_right
@@ -223,9 +223,11 @@ def add(name: str, file: Path | None, public: Any, yes: bool, connect: Connect, 
             _write(file, private)
         try:
             row = client.ask("key_set", key=name, **given)
-        except BadRequest:
-            if private:
+        except BadRequest as error:
+            if private and error.outcome is Outcome.DEFINITE:
                 file.unlink()  # so that a retry can create the file
+            elif private:
+                error.advice = f"keep the private key in {file} if {command_here('key list')} shows {name}"
             raise
     _warn_if_for_users(row, form)
     _warn_of_placeholders(given, form)

@@ -19,6 +19,7 @@ from lanyinglog.errors import (
     Conflict,
     LanyingError,
     Lost,
+    Outcome,
     UnsupportedVersion,
     UnverifiableCondition,
 )
@@ -102,7 +103,9 @@ class TransactionQueue:
         request by which the worker has joined.
         """
         self._sent[request] = taken
-        self._open.update(dict.fromkeys(taken, request))
+        for txn in taken:
+            self._open[txn] = request
+            txn.undecided_attempts += 1
         if len(taken) == 1:
             return Transact(work, taken[0].seqs, taken[0].batch)
         # The log repeats the refusal of an attempt, so a joint transaction must not use that of a part.
@@ -134,6 +137,8 @@ class TransactionQueue:
         if not sent:
             return False
         for txn in sent:
+            if error.outcome is Outcome.DEFINITE:
+                txn.undecided_attempts -= 1
             if txn in self._open:
                 self._open[txn] = None
         if len(sent) > 1:

@@ -11,7 +11,7 @@ import { type Frame, crc32c, pack, lastOf } from "../codec.js"
 import { type Attempt, type Condition, writeIf } from "../conditions.js"
 import { type StartOption, parseStart } from "./cursor.js"
 import { Demand } from "./demand.js"
-import { type LanyingError, badRequest, checkOptions, isRefusal, unavailable } from "../errors.js"
+import { type LanyingError, afterLostReply, badRequest, checkOptions, isRefusal, unavailable } from "../errors.js"
 import { encodeAcks, flatRanges, packRanges, readDeliver, readRanges } from "./decoding.js"
 import { InflightJobs } from "./inflight.js"
 import { HELD_MAX } from "./prefetched.js"
@@ -294,7 +294,11 @@ export class Jobs implements AsyncIterableIterator<Job> {
    */
   private async _transact(jobs: Job[], batch: Uint8Array, part: JointPart): Promise<Ack[] | null> {
     const seqs = jobs.map((job) => job.seq)
-    for (let refusals = 0; !jobs.some((job) => job.lost); await this._waitProgress())
+    let mayBeStored = false
+    const fail = (error: unknown) => {
+      throw mayBeStored && isPermanent(error) ? afterLostReply(error) : error
+    }
+    for (let refusals = 0; !jobs.some((job) => job.lost); await this._waitProgress().catch(fail))
       if (this._conn && !this._conn._isSilent)
         try {
           const conn = this._conn
@@ -307,7 +311,8 @@ export class Jobs implements AsyncIterableIterator<Job> {
           if ((error as LanyingError).code === "lost") return null
           if (isRefusal(error)) throw error
           // A network may damage a batch on its way.
-          if (isPermanent(error) && (error.code !== "bad_batch" || ++refusals > REFUSALS_MAX)) throw error
+          if (isPermanent(error) && (error.code !== "bad_batch" || ++refusals > REFUSALS_MAX)) fail(error)
+          if ((error as LanyingError).outcome === "unknown") mayBeStored = true
         }
     return null
   }

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 27553408f2d1917a */
+/* lanyinglog, Apache-2.0, sources 4dc482b236de6f32 */
 
 "use strict";
 var __defProp = Object.defineProperty;

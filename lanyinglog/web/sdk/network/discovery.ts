@@ -6,7 +6,17 @@
  */
 import { BACKOFF_S, Backoff, nextTurn, setBackgroundTimer, wake } from "./backoff.js"
 import { type Fields, type Value, lastOf, unpack } from "../codec.js"
-import { CLOSED, LanyingError, type Outcome, isRefusal, notSent, outcomeUnknown, unavailable, warn } from "../errors.js"
+import {
+  CLOSED,
+  LanyingError,
+  type Outcome,
+  afterLostReply,
+  isRefusal,
+  notSent,
+  outcomeUnknown,
+  unavailable,
+  warn,
+} from "../errors.js"
 import { Kind, NodeConnection, type Credentials, isWeb, now } from "./connection.js"
 import { type FailureKind, type NodeFailure, newFailure } from "./failure.js"
 import { type Lineage, SeenSeqs, continues } from "../lineage.js"
@@ -457,6 +467,10 @@ export class Servers {
           this._largePool.retire(conn, error)
         } else if (kind === Kind.publish && outcome === "unknown" && code !== "wrong_log")
           throw outcomeUnknown(`rejected, but an earlier attempt may be stored: ${message}`)
+        else if (outcome === "unknown" && code === "forbidden") {
+          const refusal = afterLostReply(error as LanyingError)
+          throw kind === Kind.delay ? outcomeUnknown(refusal.message) : refusal
+        }
         if (isPermanent(error) || (outcome === "unknown" ? ONCE.includes(header.verb!) : code === "storage_full"))
           throw error
       } finally {
