@@ -25,6 +25,12 @@ const open = async (...options) => clients[clients.push(await connect(...options
 const after = (seconds, value) => new Promise((tell) => setTimeout(tell, 1000 * seconds, value))
 const ending = (call) => call.then(() => "done", ({ code, outcome }) => `${code} ${outcome}`) // prettier-ignore
 
+async function transactionEnding(jobs, job) {
+  let ended
+  await job.run(async () => (ended = await ending(jobs.transaction(job, (result) => result.publish("out", "x")))))
+  return ended
+}
+
 const cases = {
   /** Closes it while it waits for its first answer. The program ends if no connection is left. */
   closed: async () => {
@@ -204,10 +210,13 @@ const cases = {
   },
   transaction: async () => {
     const jobs = (await open(servers)).work("g", "t")
-    const { value: job } = await jobs.next()
-    let ended
-    await job.run(async () => (ended = await ending(jobs.transaction(job, (result) => result.publish("out", "x")))))
-    return ended
+    return transactionEnding(jobs, (await jobs.next()).value)
+  },
+  "joint transaction": async () => {
+    const jobs = (await open(servers)).work("g", "t")
+    const taken = []
+    while (taken.length < 12) taken.push(...(await jobs.nextBatch(12)))
+    return Promise.all(taken.map((job) => transactionEnding(jobs, job)))
   },
   /** One is refused, and the other one does not come. */
   "bad token": async () => {

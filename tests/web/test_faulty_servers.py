@@ -40,7 +40,7 @@ from lanyinglog.format.lineage import Era
 from lanyinglog.net.tls.context import server_context
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
-from lanyinglog.wire.groups import AckKind, Deliver, DeliveredRun, Settle, Settled, Work, Working
+from lanyinglog.wire.groups import AckKind, Deliver, DeliveredRun, Settle, Settled, Transact, Work, Working
 from lanyinglog.wire.replies import Acked, Error, NewestReply, OperationReply, StatusReply, Subscribed
 from lanyinglog.wire.requests import Delay, Hello, Newest, OperationRequest, Publish, Status, Subscribe
 
@@ -356,6 +356,27 @@ def test_what_comes_after_its_transaction_is_refused(clock: VirtualClock) -> Non
 @pytest.mark.parametrize(("how", "outcome"), FORBIDDEN_TRANSACTIONS.values(), ids=FORBIDDEN_TRANSACTIONS)
 def test_a_forbidden_transaction_may_be_stored_only_after_a_lost_reply(clock, how, outcome):
     assert result_of(clock, "transaction", clock.serve(forbids_transaction(**how))) == f"forbidden {outcome}"
+
+
+def test_the_refused_parts_of_a_joint_transaction_keep_its_unknown_outcome(clock):
+    joined = set()
+
+    def let_in(request, message):
+        working = Working(GroupSettings(("t",)).as_dict(), "an era", 30_000, 0)
+        jobs = DeliveredRun([(1, 13)], 1, 0, 1, encode_columns("t", [b"x"] * 12))
+        return [to_frame(working, request), to_frame(Deliver(0, (jobs,)), request)]
+
+    def refuse(request, message):
+        if len(message.seqs) == 1:
+            return [to_frame(Error("unknown_group", Outcome.DEFINITE, "it was removed"), request)]
+        joined.update(message.seqs)
+        return [to_frame(Error("outcome_unknown", Outcome.UNKNOWN, "time ran out"), request)]
+
+    answers = {Hello: lambda request, message: [to_frame(structs.replace(WELCOME, joint=True), 0)]}
+    server = clock.serve(node({**hands_out(clock), **answers, Work: let_in, Transact: refuse}))
+    endings = result_of(clock, "joint transaction", server)
+    assert joined
+    assert endings == [f"unknown_group {'unknown' if seq in joined else 'definite'}" for seq in range(1, 13)]
 
 
 def test_a_job_is_lost_when_its_worker_is_closed(clock: VirtualClock) -> None:

@@ -15,6 +15,7 @@ const JOBS_MAX = 1_024
 interface WaitingTransaction extends JointPart {
   jobs: Job[]
   batch: Uint8Array
+  noteFailure(error: unknown): void
   resolve(acks: Ack[]): void
   reject(error: unknown): void
 }
@@ -36,10 +37,13 @@ export class TransactionQueue {
     private readonly _log: string,
   ) {}
 
-  /** Makes one attempt to commit `batch`, whose content is `part`. */
-  _commit(jobs: Job[], batch: Uint8Array, part: JointPart): Promise<Ack[]> {
+  /**
+   * Makes one attempt to commit `batch`, whose content is `part`. `noteFailure` gets the error of a joint transaction,
+   * after which the attempt goes on.
+   */
+  _commit(jobs: Job[], batch: Uint8Array, part: JointPart, noteFailure: (error: unknown) => void): Promise<Ack[]> {
     inMicrotask(() => this._fill())
-    return new Promise((resolve, reject) => this._waiting.push({ ...part, jobs, batch, resolve, reject }))
+    return new Promise((resolve, reject) => this._waiting.push({ ...part, jobs, batch, noteFailure, resolve, reject }))
   }
 
   private _fill(): void {
@@ -75,8 +79,10 @@ export class TransactionQueue {
       for (const txn of taken) txn.resolve(acks.splice(0, txn.drafts.length))
     } catch (error) {
       this._joiner._noteRefused(taken, error as LanyingError)
-      if (taken.length > 1) this._waiting.unshift(...taken)
-      else taken[0].reject(error)
+      if (taken.length > 1) {
+        for (const txn of taken) txn.noteFailure(error)
+        this._waiting.unshift(...taken)
+      } else taken[0].reject(error)
     }
     this._requests--
     this._fill()

@@ -295,6 +295,9 @@ export class Jobs implements AsyncIterableIterator<Job> {
   private async _transact(jobs: Job[], batch: Uint8Array, part: JointPart): Promise<Ack[] | null> {
     const seqs = jobs.map((job) => job.seq)
     let mayBeStored = false
+    const noteFailure = (error: unknown) => {
+      if ((error as LanyingError).outcome === "unknown") mayBeStored = true
+    }
     const fail = (error: unknown) => {
       throw mayBeStored && isPermanent(error) ? afterLostReply(error) : error
     }
@@ -303,7 +306,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         try {
           const conn = this._conn
           let acks
-          if (!IS_MINI && this._transactions) acks = await this._transactions._commit(jobs, batch, part)
+          if (!IS_MINI && this._transactions) acks = await this._transactions._commit(jobs, batch, part, noteFailure)
           else acks = acksOf(await conn.ask(Kind.transact, { work: this._request, seqs }, [batch]), this._servers!.log)
           this._servers!.seen.note(conn.lineage, lastOf(acks)?.seq ?? 0)
           return acks
@@ -312,7 +315,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
           if (isRefusal(error)) throw error
           // A network may damage a batch on its way.
           if (isPermanent(error) && (error.code !== "bad_batch" || ++refusals > REFUSALS_MAX)) fail(error)
-          if ((error as LanyingError).outcome === "unknown") mayBeStored = true
+          noteFailure(error)
         }
     return null
   }

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 4dc482b236de6f32 */
+/* lanyinglog, Apache-2.0, sources 2b2a6a413231586e */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

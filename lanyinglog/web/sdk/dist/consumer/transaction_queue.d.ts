@@ -20,8 +20,11 @@ export declare class TransactionQueue {
     private readonly _attemptId;
     private _attempts;
     constructor(_conn: NodeConnection, _work: number, _log: string);
-    /** Makes one attempt to commit `batch`, whose content is `part`. */
-    _commit(jobs: Job[], batch: Uint8Array, part: JointPart): Promise<Ack[]>;
+    /**
+     * Makes one attempt to commit `batch`, whose content is `part`. `noteFailure` gets the error of a joint transaction,
+     * after which the attempt goes on.
+     */
+    _commit(jobs: Job[], batch: Uint8Array, part: JointPart, noteFailure: (error: unknown) => void): Promise<Ack[]>;
     private _fill;
     private _take;
     private _send;
