@@ -22,8 +22,8 @@ export const damaged = () => protocolError("damaged data")
 export const CLOSED = "the client is closed"
 export const outcomeUnknown = (message: string) => new LanyingError("outcome_unknown", message, "unknown")
 /** `refusal` with the outcome unknown, because an earlier attempt of its request has got no reply. */
-export const afterLostReply = ({ code, message }: LanyingError) =>
-  new LanyingError(code, `rejected, but an earlier attempt may have succeeded: ${message}`, "unknown")
+export const afterLostReply = ({ code, message, hint }: LanyingError) =>
+  new LanyingError(code, `rejected, but an earlier attempt may have succeeded: ${message}`, "unknown", hint)
 export const notSent = (message: string) => new LanyingError("not_sent", message)
 export const unavailable = (message: string, outcome: Outcome = "unknown") =>
   new LanyingError("unavailable", message, outcome)

@@ -17,7 +17,7 @@ export declare const damaged: () => LanyingError;
 export declare const CLOSED = "the client is closed";
 export declare const outcomeUnknown: (message: string) => LanyingError;
 /** `refusal` with the outcome unknown, because an earlier attempt of its request has got no reply. */
-export declare const afterLostReply: ({ code, message }: LanyingError) => LanyingError;
+export declare const afterLostReply: ({ code, message, hint }: LanyingError) => LanyingError;
 export declare const notSent: (message: string) => LanyingError;
 export declare const unavailable: (message: string, outcome?: Outcome) => LanyingError;
 export declare const badRequest: (message: string) => LanyingError;

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 2b2a6a413231586e */
+/* lanyinglog, Apache-2.0, sources 51f704b57876cd6c */
 
 "use strict";
 var __defProp = Object.defineProperty;
