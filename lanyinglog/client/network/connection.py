@@ -211,7 +211,7 @@ class NodeConnection:
         while not received:
             received = await self.receive()
         if self._closing_kind is not None:  # or a pool would replace the connection at once, without a pause
-            raise self._end()
+            raise self._ended_error()
         first = received[0].message
         if not isinstance(first, Welcome):
             raise ConnectionLost(f"{self.address} sent no welcome")
@@ -300,9 +300,10 @@ class NodeConnection:
         while self._ping_written is not None:
             await self._ping_written.wait()
         if self._ended is not None:
-            raise self._end()  # the receiving task has noticed first
+            raise self._ended_error()  # the receiving task has noticed first
 
-    def _end(self) -> ConnectionLost:
+    def _ended_error(self) -> ConnectionLost:
+        """The error for a connection that has ended."""
         assert self._ended is not None
         return ConnectionLost(self._ended, self._closing_kind or FailureKind.CLOSED)
 
@@ -348,7 +349,7 @@ class NodeConnection:
             messages, self._unread = self._unread, []
             return messages
         if self._closing_kind is not None:
-            raise self._end()
+            raise self._ended_error()
         waits_since = 0.0 if self._meter is None else self._now()
         try:
             session = self._tls
@@ -388,7 +389,7 @@ class NodeConnection:
                 self._closing_kind = kind_of(message.exception())
                 messages = messages[:-1]  # the protocol allows nothing after it
                 if not messages:
-                    raise self._end()
+                    raise self._ended_error()
             if request == 0 and isinstance(message, RoutesChanged):
                 self.routes_changed = True
                 self.on_routes(message.version)
