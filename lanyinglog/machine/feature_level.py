@@ -25,7 +25,7 @@ def encode_level(number: int, release: str) -> bytes:
 class FeatureLevel(OneRow):
     """The level, as a part of the state. This version knows levels up to ``KNOWN``."""
 
-    KNOWN = 17
+    KNOWN = 18
     number = LEVEL_MIN
     release = ""
 
