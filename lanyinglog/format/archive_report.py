@@ -84,7 +84,7 @@ class ArchiveReport:
     ``times`` says up to when each log can be restored, in ns. For the logs ``without_base``, it says since when they
     have waited for one. An archive that only ``--once`` writes to is not ``continuous``.
 
-    ``tasks`` are named ``pruning``, ``entries of LOG``, ``base of LOG`` and so on. Archivers of 0.4.0 report none.
+    ``tasks`` are named ``pruning``, ``entries of LOG``, ``base of LOG`` and so on.
     """
 
     schedule: Schedule
@@ -96,7 +96,7 @@ class ArchiveReport:
     gap_at: int = 0
     tasks: dict[str, TaskHistory] = field(default_factory=dict)
     version: str | None = None
-    """The release of the archiver that reported last. Archivers up to 0.5.0 report none."""
+    """The release of the archiver that reported last. A report that an early release has stored names none."""
 
     def lag_s(self, now: float) -> float:
         return max(0.0, now - min(self.times.values()) / 1e9)

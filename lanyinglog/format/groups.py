@@ -34,6 +34,7 @@ DEAD_TIME = "dead-time"
 DEAD_TRACE = "dead-trace"
 """The header of a dead letter that says where its handler raised."""
 _WORKER_ID_END = ".2"
+"""A leader of 0.11.1 refuses a pusher whose id ends otherwise."""
 
 
 class Mode(StrEnum):
@@ -213,7 +214,7 @@ def check_group(name: str) -> str:
 
 
 def new_worker_id() -> str:
-    """The id with which a worker joins a group. `doctor` reads the version from it, and the leader the end."""
+    """The id with which a worker joins a group. `doctor` reads the version from it."""
     return f"{secrets.token_hex(16)}/{__version__}/{_WORKER_ID_END}"
 
 
@@ -233,7 +234,3 @@ def incarnation_of_worker(id: str) -> int | None:
     if found is None:
         return None
     return int(found[1], 16)
-
-
-def is_current_worker(id: str) -> bool:
-    return id.endswith(_WORKER_ID_END)

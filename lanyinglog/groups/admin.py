@@ -16,7 +16,6 @@ import trio
 
 from lanyinglog.errors import BadRequest, UnknownGroup
 from lanyinglog.format.groups import DEAD
-from lanyinglog.format.levels import SEEK_BACK_SINCE
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.format.topics import check_filter, uncovered
 from lanyinglog.groups.backlog_age import BacklogAge
@@ -38,7 +37,7 @@ from lanyinglog.groups.group import MemberConnection
 from lanyinglog.groups.matching import count_matching, first_matching
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
-from lanyinglog.machine.groups import Group, Settlement, check_change, encode_change, level_needed, names_after
+from lanyinglog.machine.groups import Group, Settlement, check_change, encode_change, names_after
 from lanyinglog.text.values import parse_time
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.monitoring import first_page
@@ -128,7 +127,6 @@ class GroupAdmin:
         if not changes:
             raise BadRequest("nothing to change: give a filter, an ack timeout, max_deliver, a backoff or hold")
         term = await self._coordinator.term()
-        self._proposer.require_level(level_needed("set", changes), "changing hold")
         unasked: list[str] = []
         unread = failed = 0
         if "filters" in self._known(group).settings.differing(changes):
@@ -141,9 +139,7 @@ class GroupAdmin:
             return {**self._describe_in_full(term, group), **effects}
         # Failed jobs are counted at their retry. The count comes first, so an election can only make it too high.
         if unread:
-            # Seq 0 is always done. A node of 0.10.0 stores the counts only of a settlement that has a range.
-            done = RangeSet([(0, 1)])
-            await term.commit_settlements([Settlement(group, self._known(group).revision, done, missed=unread)])
+            await term.commit_settlements([Settlement(group, self._known(group).revision, RangeSet(), missed=unread)])
         return {**await self._change("set", group, changes), **effects}
 
     async def _jobs_outside(self, group: Group, filters: Sequence[str]) -> tuple[int, int]:
@@ -179,7 +175,7 @@ class GroupAdmin:
         """
         await self._coordinator.term()
         start = await self._seq_of(to.strip(), self._known(group))
-        if self._reader.level >= SEEK_BACK_SINCE and await self._is_back(self._known(group), start):
+        if await self._is_back(self._known(group), start):
             return await self._change("seek_back", group, start, number, await self._redriven(group, start))
         return await self._change("seek", group, start, number)
 

@@ -152,10 +152,6 @@ class DelayedAdmin:
             outcome = CancelOutcome.CANCELLED
         return {"id": id, "outcome": outcome.value, "seq": seq or None}
 
-    async def delay_cancel(self, due: int, id: int, within: Sequence[str] | None = None) -> dict[str, Any]:
-        """Cancels a batch. ``found`` is false if it is already published or cancelled."""
-        return {"found": await self._cancel(KEY.pack(due, id), within)}
-
     async def _cancel(self, key: bytes, within: Sequence[str] | None) -> bool:
         """Cancels the batch ``key``, and returns whether it was pending. Raises `Forbidden` if it has a topic that is
         not ``within``.

@@ -107,7 +107,7 @@ class OutboxReport:
     set_aside: int | None = None
     problem: str | None = None
     version: str | None = None
-    """The relay's release. Relays up to 0.5.0 report none."""
+    """The relay's release. A report that an early release has stored names none."""
 
     def encode(self) -> Mapping[str, Any]:
         return asdict(self)

@@ -119,7 +119,7 @@ class FeedEncoder:
 
     def __init__(self, request: int, follow: Follow, source: FeedSource, now: float) -> None:
         if follow.level is None or follow.level < LEVEL_FLOOR:
-            raise UnsupportedVersion("this node serves no edge of 0.6.0 or earlier: upgrade the edge")
+            raise UnsupportedVersion("this node serves no edge of 0.10.0 or earlier: upgrade the edge")
         if (why := source.why_behind) is not None:
             raise NoLeader(why)
         is_same = continues_state(source.lineage, source.applied, known_eras=follow.eras, known_entry=follow.entry)

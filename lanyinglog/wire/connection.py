@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 from lanyinglog.errors import ProtocolError, UnsupportedVersion
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import CLIENT_MESSAGES, NODE_MESSAGES, from_frame, to_parts
-from lanyinglog.wire.concurrency import SMALL_FEATURE
 from lanyinglog.wire.frames import Frame, FrameDecoder
 from lanyinglog.wire.replies import FRAME_BYTES_MAX, Error, Welcome, decode_acked
 from lanyinglog.wire.requests import HELLO_BYTES_MAX, PROTOCOL_VERSION, Hello, Publish
+from lanyinglog.wire.tables import LINEARIZABLE_FEATURE
 
 
 class ConnectionRole(Enum):
@@ -209,7 +209,7 @@ class Connection:
         if not low <= welcome.version <= high:
             raise UnsupportedVersion(f"the node chose version {welcome.version}, but {low} to {high} were offered")
         # A welcome names no release. A server with this feature has all earlier ones, so no caller tests for those.
-        if SMALL_FEATURE not in welcome.features:
+        if LINEARIZABLE_FEATURE not in welcome.features:
             raise UnsupportedVersion("the server is too old for this client: upgrade the nodes and edges first")
         self.version = welcome.version
 

@@ -24,7 +24,7 @@ class MqttAttach(WireMessage, frozen=True):
     its ``incarnation``, of which it has had the results up to ``answered`` and ``events`` events. With ``begin`` the
     incarnation is new. That is never asked twice for the same one.
 
-    Results have only the subscriptions which changed. A node of 0.10.0 needs ``partial`` for that.
+    Results have only the subscriptions which changed.
     """
 
     KIND, NAME, FEATURE = 40, "mqtt_attach", "feed"
@@ -34,14 +34,12 @@ class MqttAttach(WireMessage, frozen=True):
         "begin": Value(bool),
         "answered": COUNT,
         "events": COUNT,
-        "partial": Value(bool, or_null=True),
     }
     name: str
     incarnation: int
     begin: bool
     answered: int = 0
     events: int = 0
-    partial: bool | None = None
 
 
 class MqttPart(Checksummed, frozen=True):

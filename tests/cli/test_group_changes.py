@@ -147,10 +147,10 @@ def test_only_who_may_publish_a_delayed_message_may_cancel_it(cluster: Cluster, 
     answers = [http(cluster, schedule, b"x", Authorization=own, Idempotency_Key="once")[1] for _ in range(2)]
     [id] = {answer["id"] for answer in answers}
     assert [row["id"] for row in http(cluster, "GET /v1/delayed?filter=later.own")[1]["rows"]] == [id]
-    numbers = json.dumps({"due": int(id[:16], 16), "id": int(id[16:], 16), "within": [">"]}).encode()
+    widened = json.dumps({"id": id, "within": [">"]}).encode()
     assert http(cluster, "GET /v1/delayed", Authorization=other)[0] == 403
     assert http(cluster, f"DELETE /v1/delayed/{id}", Authorization=other)[0] == 403
-    assert http(cluster, "POST /v1/do/delay_cancel", numbers, Authorization=other)[0] == 403
+    assert http(cluster, "POST /v1/do/delayed_cancel", widened, Authorization=other)[0] == 403
     assert http(cluster, f"DELETE /v1/delayed/{id}", Authorization=own)[1]["outcome"] == "cancelled"
 
 

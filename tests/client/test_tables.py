@@ -14,7 +14,6 @@ from lanyinglog.errors import BadRequest, Rewound, StorageFull, Trimmed, Unavail
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.tables import RowPage
 from lanyinglog.session import tables as served_tables
-from lanyinglog.session.handlers import reads as served_reads
 
 OLD, RESTORED = (Era(1, 1),), (Era(1, 1), Era(2, 11))
 
@@ -86,17 +85,13 @@ def test_a_client_reads_its_own_write_at_another_node_than_one_that_lags(three, 
         assert writer.table("t").get("k", linearizable=False).seq == ack.seq
 
 
-@pytest.mark.parametrize("node_asks", [True, False], ids=["the node asks", "a node of 0.10.0"])
 @pytest.mark.parametrize(
     "read",
     [lambda table: [table.get("k")], lambda table: table.get_many(["k"]).values(), lambda table: table.scan()],
     ids=["get", "get_many", "scan"],
 )
-def test_a_default_read_has_another_clients_write_although_its_node_lags(three, monkeypatch, read, node_asks):
+def test_a_default_read_has_another_clients_write_although_its_node_lags(three, monkeypatch, read):
     monkeypatch.setattr("lanyinglog.session.tables.CATCH_UP_S_MAX", 0.01)
-    if not node_asks:
-        monkeypatch.setattr("lanyinglog.client.tables.reader.LINEARIZABLE_FEATURE", "unknown to the node")
-        monkeypatch.setattr("lanyinglog.session.handlers.reads._rows_after_asking", served_reads._wait_for_rows)
     lagging = three.nodes[1]
     lagging.stays_at, lagging.tables = 0, type(three.log.tables)(lagging)
     with lanyinglog.sync.connect(three.servers) as writer, lanyinglog.sync.connect(lagging.address) as reader:

@@ -147,7 +147,6 @@ def _operations(connection: Connection, public_key: str) -> None:
         "letters_redrive": {**group, "first": 1, "last": 2},
         "letters_drop": {**group, "first": 1, "last": 2},
         "group_remove": group,
-        "delay_cancel": {"due": 1, "id": 1},
         "key_set": {
             **key,
             **dict.fromkeys(("watch", "admin"), False),

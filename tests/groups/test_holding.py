@@ -9,7 +9,7 @@ import trio
 from support.encoded_runs import OutgoingMessage, encode_run
 from support.log_cluster import log_cluster
 
-from lanyinglog.errors import StorageFull, UnsupportedVersion
+from lanyinglog.errors import StorageFull
 from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import RangeSet
@@ -17,7 +17,6 @@ from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.log.trimmer import HELD_S_MIN, Trimmer
 from lanyinglog.machine.commands import KIND_BATCH, KIND_GROUP, KIND_SETTLEMENT, KIND_TRANSACTION, join_transaction
-from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Settlement, encode_change, encode_settlements
 from lanyinglog.machine.transaction import Preconditions
 
@@ -149,14 +148,6 @@ async def test_a_full_log_names_the_group_and_more_space_first_and_can_give_the_
         await trio.sleep(10)
         assert shop.service.reader.first_seq > LIMIT
         assert (await shop.admin.group_info("billing"))["missed"] > 0
-
-
-async def test_at_level_16_a_group_has_no_hold_and_can_not_be_given_one(monkeypatch):
-    monkeypatch.setattr(FeatureLevel, "KNOWN", 16)
-    async with open_shop() as shop:
-        assert not shop.group.settings.hold
-        with pytest.raises(UnsupportedVersion, match="changing hold"):
-            await shop.admin.group_set("billing", hold=True)
 
 
 async def test_new_filters_count_the_jobs_that_they_discard_and_a_dry_run_changes_nothing():

@@ -172,15 +172,6 @@ async def test_a_connectionless_worker_is_no_standby(autojump_clock):
         assert await active_workers(at) == [worker.work.member]
 
 
-async def test_before_the_upgrade_is_complete_the_log_records_nothing_new(autojump_clock):
-    async with scene("exclusive") as at:
-        at.service.level = STANDBY_SINCE - 1
-        first, second = await at.join(), await at.join()
-        assert [await finish_one(at, first, second) for _ in range(3)] == [first] * 3
-        group = at.service.group_table["g"]
-        assert (group.acked, group.last_job, group.active) == (3, 0, "")
-
-
 @pytest.mark.parametrize("ending", ["ack", "transaction", "retry", "reject"])
 async def test_each_job_names_the_one_before_it_whichever_worker_had_that(ending, autojump_clock):
     seen = []

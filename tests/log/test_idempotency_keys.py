@@ -6,9 +6,7 @@ from support.log.conditional_batches import batch, in_one_round, message, outcom
 
 from lanyinglog.errors import KeyReused
 from lanyinglog.format.increments import Increment
-from lanyinglog.format.levels import KEYS_SINCE
 from lanyinglog.format.results import Stored
-from lanyinglog.machine.feature_level import FeatureLevel
 
 pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
 KEY = b"k" * 16
@@ -32,11 +30,3 @@ async def test_no_sum_builds_on_an_increment_whose_key_is_taken(together):
         *_, refused, stored = await in_one_round(cluster, *first, keyed(adding(100)), adding(1))
         assert isinstance(refused, KeyReused) and isinstance(stored, Stored)
         assert [one.payload for one in await cluster.leader.messages("$table.stock")] == [b"1"]
-
-
-async def test_below_its_level_a_log_recognises_only_an_exact_retry(monkeypatch):
-    monkeypatch.setattr(FeatureLevel, "KNOWN", KEYS_SINCE - 1)
-    async with running() as cluster:
-        first, other = keyed(batch([message("a")])), keyed(batch([message("b")]))
-        results = [await outcome(submit(cluster.leader, one)) for one in (first, first, other)]
-        assert [(one.first_seq, one.duplicate) for one in results] == [(1, False), (1, True), (2, False)]

@@ -203,7 +203,7 @@ def test_an_upgrade_with_repeated_keys_passes_and_is_deterministic() -> None:
 def test_an_upgrade_with_workers_that_stay_away_passes_and_is_deterministic() -> None:
     first, second = (simulate(4, digest=True, only="hold", conditions=False) for _ in range(2))
     assert first.violation is None and first.digest == second.digest
-    assert first.faults.keys() >= {"upgrade", "hold adopted", "worker away", "dead letters redriven", "trim"}
+    assert first.faults.keys() >= {"upgrade", "worker away", "dead letters redriven", "trim"}
 
 
 def test_a_run_with_conditions_and_transactions_passes_and_is_deterministic() -> None:

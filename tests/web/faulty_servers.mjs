@@ -101,7 +101,7 @@ const cases = {
     const [ca, cert, key] = files.map((file) => readFileSync(file))
     return ending((await open(server, { tls: { ca, cert, key }, timeout: 5 })).subscribe("t").next())
   },
-  cancelled: async () => ending((await open(servers)).ask("delay_cancel", { id: 1, due: 1 })),
+  transferred: async () => ending((await open(servers)).ask("transfer", { node: "n2" })),
   "key removed": async () => {
     const client = await open(servers)
     const remove = () => ending(client.ask("key_remove", { key: "web" }))

@@ -149,9 +149,9 @@ def test_an_encrypted_node_that_is_far_away_is_reached(clock: VirtualClock, tmp_
     assert result_of(clock, "far away", clock.serve(serve), *map(str, (ours.ca, ours.cert, ours.key))) == "done"
 
 
-def test_a_cancellation_without_an_answer_does_not_say_that_the_message_came(clock: VirtualClock) -> None:
-    answer = lost_then(OperationReply({"found": False}))
-    assert result_of(clock, "cancelled", clock.serve(node({OperationRequest: answer}))) == "unavailable unknown"
+def test_a_transfer_without_an_answer_is_not_repeated(clock: VirtualClock) -> None:
+    answer = lost_then(OperationReply({"leader": "n2"}))
+    assert result_of(clock, "transferred", clock.serve(node({OperationRequest: answer}))) == "unavailable unknown"
 
 
 def test_a_delayed_message_that_is_forbidden_after_a_lost_reply_may_be_stored(clock: VirtualClock) -> None:

@@ -16,9 +16,6 @@ from web.node import needs_node, start
 import lanyinglog.sync
 from lanyinglog.session import tables
 from lanyinglog.session.handlers import reads
-from lanyinglog.wire.base import FEATURES
-from lanyinglog.wire.replies import Welcome
-from lanyinglog.wire.tables import LINEARIZABLE_FEATURE
 
 pytestmark = needs_node
 NAMES_THE_OPTION = ["unavailable", True]
@@ -52,8 +49,7 @@ def run(case: str, server: str, *changes: Callable[[], object], **options: Any) 
             program.kill()
 
 
-@pytest.mark.parametrize("has_feature", [True, False])
-def test_a_default_read_leaves_a_node_that_is_cut_off(cluster, monkeypatch, has_feature) -> None:
+def test_a_default_read_leaves_a_node_that_is_cut_off(cluster, monkeypatch) -> None:
     flags, read_now = [], tables.read_now
 
     def noted(asked, *more):
@@ -61,9 +57,6 @@ def test_a_default_read_leaves_a_node_that_is_cut_off(cluster, monkeypatch, has_
         return read_now(asked, *more)
 
     monkeypatch.setattr(tables, "read_now", noted)
-    if not has_feature:
-        header, features = Welcome.header, [name for name in FEATURES if name != LINEARIZABLE_FEATURE]
-        monkeypatch.setattr(Welcome, "header", lambda welcome: header(welcome) | {"features": features})
 
     def cut_off_and_put() -> None:
         own_tables = MemoryTables(cluster.nodes[1])  # the nodes otherwise share theirs
@@ -74,7 +67,7 @@ def test_a_default_read_leaves_a_node_that_is_cut_off(cluster, monkeypatch, has_
 
     before, causal, default = run("before and after", cluster.servers[1], cut_off_and_put)
     assert (before, causal, default) == (["old"] * 2, ["old"] * 4, ["new"] * 4)
-    assert any(flags) == has_feature
+    assert any(flags)
 
 
 def test_a_get_does_not_share_a_request_that_was_sent_before_it(cluster, monkeypatch) -> None:

@@ -111,7 +111,7 @@ def test_an_answer_may_have_more_than_this_version_knows() -> None:
 
 
 def test_nothing_is_said_that_the_other_side_has_not_named() -> None:
-    for features in (("small_requests",), ("small_requests", "ask", "a later one")):
+    for features in (("linearizable",), ("linearizable", "ask", "a later one")):
         client, node = Connection(ConnectionRole.CLIENT), Connection(ConnectionRole.NODE)
         list(node.receive(client.send(Hello(), 0)))
         list(client.receive(node.send(Welcome(1, "n1", "c", None, ConnectionLimits(), features), 0)))

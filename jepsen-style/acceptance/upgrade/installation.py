@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import runpy
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
@@ -25,7 +26,7 @@ class MixedInstallation(Installation):
     def __init__(self, release: Release, directory: Path, stack: ExitStack) -> None:
         super().__init__(directory, stack)
         self.old = release.extract(directory / "release", "lanyinglog")
-        self.old_version = release.name
+        self.old_version = runpy.run_path(str(self.old / "lanyinglog/_version.py"))["__version__"]
         self.archive = directory / "archive"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)  # or each process would compile the release

@@ -13,10 +13,8 @@ from releases import Release
 from acceptance.assertions import Skipped, require
 from acceptance.installation import EDGE, HOSTS, NODES, PUSHER, TODAY, WAIT_S_MAX
 from acceptance.production.deployment import LOGS, wait_until
-from acceptance.upgrade import billing
 from acceptance.upgrade.installation import ARCHIVER, MixedInstallation
 from lanyinglog import __version__
-from lanyinglog.format.levels import HOLD_SINCE
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.net.address import WEB_PORT_OFFSET
 
@@ -51,14 +49,8 @@ def upgrade_and_roll_back(release: Release) -> dict[str, object]:
             _replace(site, site.old, name, **hold)  # a variable that is left behind must do no harm
         counts = _close_clients(site)
         _require_archived(site)
-        gains_hold = release.level < HOLD_SINCE
-        if gains_hold:
-            _run_billing(site, "leave")
         if hold:
             _raise_level(site)
-        if gains_hold:
-            _require_backlog_kept(site)
-        if hold:
             _require_release_refused(site)
         for name in site.processes:
             require("Traceback" not in (log := site.log_of(name)), f"{name}: {log.partition('Traceback')[2][:3_000]}")
@@ -193,32 +185,6 @@ def _raise_level(site: MixedInstallation) -> None:
         site.start(TODAY, name)
         site.run(TODAY, "status --wait 60")
     wait_until(lambda: _levels(site) != {FeatureLevel.KNOWN} and "the level does not rise")
-
-
-def _require_backlog_kept(site: MixedInstallation) -> None:
-    """The release's group without hold keeps its backlog beyond the limit, and retention goes on after it."""
-    _run_billing(site, "flood")
-
-    def is_not_held() -> object:
-        [info] = site.run(TODAY, "log info")
-        return not (info["held_by"] == billing.GROUP and info["held_bytes"]) and f"billing holds nothing: {info}"
-
-    wait_until(is_not_held)
-    [held] = site.run(TODAY, "log info")
-    _run_billing(site, "work")
-
-    def is_not_trimmed() -> object:
-        [info] = site.run(TODAY, "log info")
-        return info["first_seq"] < held["first_seq"] + billing.ORDERS and f"retention does not go on: {info}"
-
-    wait_until(is_not_trimmed)
-
-
-def _run_billing(site: MixedInstallation, step: str) -> None:
-    """Runs one step of `billing` with the release's client."""
-    name = f"billing-{step}"
-    site.spawn(site.old, name, billing.__file__, step, _servers(site, NODES), site.files)
-    require(site.processes[name].wait(WAIT_S_MAX) == 0, f"{name} has failed: {site.log_of(name)[-3_000:]}")
 
 
 def _servers(site: MixedInstallation, names: Sequence[str]) -> str:

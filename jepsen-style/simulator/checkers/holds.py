@@ -1,7 +1,6 @@
 """Checks that retention waits for the jobs and the dead letters of consumer groups, and for nothing else.
 
-A group *holds* from the entry after which it exists in a log of level `HOLD_SINCE`. Its own option is not asked, so a
-wrong default shows too. What retention has removed before that is excused.
+A group *holds* from the entry after which it exists. Its own option is not asked, so a wrong default shows too.
 
 | rule | meaning |
 |---|---|
@@ -18,7 +17,6 @@ from dataclasses import dataclass, field
 
 from lanyinglog.format.batch import Message
 from lanyinglog.format.groups import DEAD
-from lanyinglog.format.levels import HOLD_SINCE
 from lanyinglog.format.topics import matcher
 from lanyinglog.machine.state_machine import StateMachine
 from simulator.checkers.committed_log import CommittedLog
@@ -70,11 +68,8 @@ class HoldChecker:
         while machine.applied < index - 1:
             machine.apply(machine.applied + 1, self._committed_log.entries[machine.applied].command)
         for group in self._groups:
-            group.holds = machine.level >= HOLD_SINCE and group.name in machine.groups.table
-        level = machine.level
+            group.holds = group.name in machine.groups.table
         machine.apply(index, command)
-        if level < HOLD_SINCE <= machine.level and machine.groups.table:
-            self._env.count("hold adopted")
 
     def stored(self, message: Message) -> None:
         """The log has a new message."""
@@ -116,8 +111,6 @@ class HoldChecker:
     def is_done(self) -> bool:
         """Whether all groups hold, and have neither a job nor a pending dead letter."""
         self._check_trim()
-        if self._machine.level < HOLD_SINCE:
-            return False
         return all(self._is_drained(group) for group in self._groups)
 
     def _is_drained(self, group: _WatchedGroup) -> bool:

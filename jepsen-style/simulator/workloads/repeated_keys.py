@@ -2,7 +2,7 @@
 
 | invariant | meaning |
 |---|---|
-| a key is stored once | no batch is stored under a key that has got another one at level 17 |
+| a key is stored once | no batch is stored under a key that has got another one |
 | a reused key is justified | `KeyReused` names another batch of that key, and the refused one is never stored |
 
 The committed log checks that each batch is stored once, also across the upgrade.
@@ -18,7 +18,6 @@ import trio
 import lanyinglog
 from lanyinglog.errors import KeyReused
 from lanyinglog.format.batch import Message
-from lanyinglog.format.levels import KEYS_SINCE
 from lanyinglog.format.results import Stored
 from simulator.checkers.committed_log import SentBatch
 from simulator.cluster.cluster import Cluster
@@ -36,22 +35,10 @@ CONTENTS = 3
 class KeyChecker:
     """Follows which batches are stored under each key. A payload is the key, a space and the content's number."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+    def __init__(self) -> None:
         self.batches: dict[str, SentBatch] = {}
         self._seqs: dict[str, list[int]] = defaultdict(list)
-        self._is_strict: set[str] = set()  # the keys that were first sent when the log had the level
-        self._known: set[str] = set()
         self._refused: set[str] = set()
-
-    def begins(self, key: str) -> None:
-        """Notes that a batch is about to be sent under ``key``."""
-        if key in self._known:
-            return
-        self._known.add(key)
-        running = [node for node in self._cluster.nodes.values() if node.alive]
-        if any(node.core.applier.machine.level >= KEYS_SINCE for node in running):
-            self._is_strict.add(key)
 
     def applied(self, index: int, command: bytes) -> None:
         """Does nothing: only messages matter."""
@@ -62,7 +49,7 @@ class KeyChecker:
         key = message.text.partition(" ")[0]
         if message.text in self._refused:
             raise Violation("a reused key is justified", f"{message.text} is stored after it was refused")
-        if self._seqs[key] and key in self._is_strict:
+        if self._seqs[key]:
             raise Violation("a key is stored once", f"{key} has seq {self._seqs[key][0]}, and now {message.seq}")
         self._seqs[key].append(message.seq)
 
@@ -103,7 +90,6 @@ class KeySender(Application):
         payload = f"{key} {self.rng.randrange(CONTENTS)}"
         if payload not in self._checker.batches:
             self._checker.batches[payload] = self.sent(payload, TOPIC, payload.encode())
-        self._checker.begins(key)
         timeout = self.rng.choice((None, None, 4 * self.env.plan.link_s[1]))
         try:
             ack = await client.publish_once(key, [(TOPIC, payload)], timeout=timeout)
@@ -116,6 +102,6 @@ class KeySender(Application):
 
 
 def make_applications(cluster: Cluster, nemesis: Nemesis) -> list[Application]:
-    checker = KeyChecker(cluster)
+    checker = KeyChecker()
     cluster.committed_log.observers.append(checker)
     return [KeySender(cluster, nemesis, f"keys{number}", checker) for number in range(SENDERS)]

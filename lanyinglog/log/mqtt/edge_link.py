@@ -44,7 +44,7 @@ class EdgeLink(UpdateLink):
     def attach(self) -> MqttAttach:
         """The first message on a new connection to the leader. `take` may follow once a report has come."""
         self._asked = self.incarnation or self._new_id()
-        return MqttAttach(self._name, self._asked, not self.incarnation, self._reported, self._events, True)
+        return MqttAttach(self._name, self._asked, not self.incarnation, self._reported, self._events)
 
     def receive(self, report: EdgeReport) -> None:
         """Queues the results in a report of the leader, for `release` to pass on. Raises `ProtocolError`."""

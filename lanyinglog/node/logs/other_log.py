@@ -164,10 +164,8 @@ class _OtherLog:
         assert self._main is not None
         try:
             return await self._main.proposer.operation("retained_purge", **arguments)
-        except BadRequest as error:
-            if "has no operation" not in error.message:
-                raise
-            return {}  # during a rolling upgrade, main's leader may not know the operation
+        except BadRequest:
+            raise
         except LanyingError as error:  # its hint would send the client to main
             raise Busy(f"the log main has not deleted the retained messages yet: {error.message}") from error
 

@@ -8,8 +8,8 @@ and so several ids. The user with the latest of these rows has the device:
 
 An OpenID is no secret, unlike other tokens. So its row says whether a backend has ``given`` it, which no app can undo.
 
-Clients of earlier releases put only the row of their id. The planner puts the shared row for them, and
-`pusher.spellings` does so for the devices that those releases stored. Such a row has the time of its registration.
+Commands that earlier releases have stored came with only the row of their id. The planner puts the shared row for
+them, and `pusher.spellings` does so for stored devices. Such a row has the time of its registration.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ def _iana_name(name: str) -> str:
     """Translates an offset like ``GMT+08:00``, or a phone's name for a zone, into an IANA name. Any other ``name`` is
     returned as it is.
 
-    Only IANA names are stored, because earlier pushers take any other for UTC.
+    Only IANA names are stored, so that every reader of the row understands the zone.
     """
     if (offset := _OFFSET.fullmatch(name)) is None:
         return _SAME_CLOCK.get(name, name)

@@ -164,7 +164,7 @@ class Endpoint:
     def encode_setting(self, value: float) -> bytes:
         """Encodes the row of one setting, with the time at which the webhook was created.
 
-        An older client leaves such rows behind when it removes the webhook, so they say whose they are.
+        Earlier releases left such rows behind when they removed a webhook, so the rows say whose they are.
         """
         return compact_json({"value": value, "created": self.created})
 

@@ -29,9 +29,7 @@ from lanyinglog.wire.requests import Hello, Ping, Status, Subscribe
 from support.encoded_runs import encode_columns
 
 WELCOME = Welcome(1, "evil", "twin", None, ConnectionLimits())
-TOO_OLD_WELCOME = structs.replace(
-    WELCOME, features=tuple(name for name in WELCOME.features if name != "small_requests")
-)
+TOO_OLD_WELCOME = structs.replace(WELCOME, features=tuple(name for name in WELCOME.features if name != "linearizable"))
 FORBIDDEN = Error("forbidden", Outcome.DEFINITE, "that is not yours")
 LEADS: dict[str, Any] = {"role": "leader", "last_seq": 3, "peers": {}, "leader_client": None}
 Reply = Callable[[int, WireMessage], list[bytes]]

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 51f704b57876cd6c */
+/* lanyinglog, Apache-2.0, sources 8e4c4012706a6f55 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 51f704b57876cd6c */
+/* lanyinglog, Apache-2.0, sources 8e4c4012706a6f55 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -221,7 +221,7 @@ export class NodeConnection {
    * all earlier ones, so no caller tests for those.
    */
   private _requireRecentServer(): void {
-    if (this._supports("small_requests")) return
+    if (this._supports("linearizable")) return
     const why = "the server is too old for this client: upgrade the nodes and edges first"
     this._tooOld = new LanyingError("unsupported_version", `${this.address}: ${why}`)
     this.close(why)

@@ -39,7 +39,7 @@ const LEADS_S = 2
 /** The timeout for the `token` function. A request in flight when the machine fell asleep may never end. */
 const TOKEN_S = 30
 /** Operations that must not be retried when their reply is lost. */
-const ONCE = ["delay_cancel", "transfer"]
+const ONCE = ["transfer"]
 
 /** What a call needs of its log. A write needs the leader too. */
 export const enum Need {

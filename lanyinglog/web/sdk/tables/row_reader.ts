@@ -205,7 +205,6 @@ export class RowReader {
       const conn = this._conn
       if (!conn || conn === failed || !conn._isOpen || (IS_MINI && conn.isDraining)) continue
       const hasNewToken = this._connNumber > earlier
-      if (needsLeader && !conn._supports("linearizable")) await askLeader() // the node would ignore the flag
       let hasNoLeader = false
       try {
         conn.unconfirmed++
