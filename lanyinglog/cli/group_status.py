@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from lanyinglog.cli.connect import log_option, with_client
-from lanyinglog.cli.options import stacked
+from lanyinglog.cli.options import command_here, stacked
 from lanyinglog.cli.terminal import output
 from lanyinglog.format.groups import format_backoff
 
@@ -41,13 +41,16 @@ def print_group(row: dict[str, Any], form: str) -> None:
     output.note(f"{row['group']}: {row['words']}")
     if row.get("stuck") and row["stuck"] not in row["words"]:
         output.note(f"its work is stuck: {row['stuck']}")
+    if row.get("blocked_by"):
+        reject = command_here("group reject", row["group"], row["blocked_by"])
+        output.note(f"fix the cause, or make it a dead letter with {reject}")
     columns = group_columns([row])
     if "oldest_s" in row:
         columns += ("oldest_s",)
     output.print_table([group_cells(row)], columns, droppable=("mode", "filters"))
     output.note(_options(row["options"]))
     if row["missed"]:
-        removed = f"retention, new filters or a full list of dead letters took up to {row['missed']:,} messages"
+        removed = f"retention, a seek, new filters or a full list of dead letters took up to {row['missed']:,} messages"
         output.note(f"{removed}; that includes other topics, so it may have lost fewer, or none")
     if row["workers"]:
         _print_workers(row)

@@ -127,8 +127,9 @@ class AdministrationCalls(ABC):
     async def seek_group(self, group: str, to: str | int | datetime) -> dict[str, Any]:
         """Moves a consumer group to ``first``, ``new``, a seq, a `datetime`, or ``-50`` for its last 50 messages.
 
-        All messages from there on are delivered. A seek forward finishes the earlier ones, and a seek back none. Jobs
-        in progress become ``lost``. Returns the group's description. Raises `UnknownGroup`.
+        All messages from there on are delivered. A seek forward discards the earlier jobs, which count as ``missed``.
+        Jobs in progress become ``lost``. Returns the group's description. Raises `UnknownGroup`, or `Trimmed` if
+        retention has passed that position.
         """
         number = secrets.randbelow(SEQ_MAX) + 1
         return await self.ask("group_seek", group=check_group(group), to=seek_target(to), number=number)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from lanyinglog.diagnostics.reports import GroupRow, LogReport
-from lanyinglog.format.groups import advice_for_full_log, give_up_command
+from lanyinglog.format.groups import advice_for_full_log, last_resort
 from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.routes import MAIN
 from lanyinglog.push.names import GROUP_PREFIXES, WEBHOOK_GROUP_PREFIX, is_pushers_group
@@ -26,7 +26,7 @@ def advice_for_hold(info: LogReport, row: GroupRow | None = None) -> str:
     if name == OUTBOX:
         return "see which log is down or full: lanyinglog log list"
     if info.get("full"):
-        return advice_for_full_log(name, log)
+        return advice_for_full_log(name, log, info.get("held_for"))
     options = () if log == MAIN else ("--log", log)
     if info.get("held_for") == "dead_letters":
         return f"inspect them with {command('dlq list', name, options=options)}; then redrive or drop them"
@@ -37,7 +37,7 @@ def advice_for_hold(info: LogReport, row: GroupRow | None = None) -> str:
     cure = "start or add workers"
     if row is not None and row["paused"]:
         cure = f"resume it with {command('group resume', name, options=options)}"
-    return f"{cure}; to give up its backlog, run {give_up_command(name, log)}"
+    return f"{cure}; {last_resort(name, log, 'jobs')}"
 
 
 def _advice_for_pushers_group(name: str, row: GroupRow) -> str:

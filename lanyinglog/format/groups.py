@@ -51,8 +51,9 @@ class GroupSettings:
 
     A delivery fails if it is neither acknowledged nor extended within ``ack_timeout_s``. After ``max_deliver`` failures
     the message becomes a dead letter; 0 means no limit. With ``hold``, retention keeps unfinished jobs and pending dead
-    letters; `machine.default_hold` has its default. ``backoff_ms`` has the delay after the first failure, the second
-    and so on, and its last value repeats. If it is empty, the delay doubles (`groups.delivery.acknowledgements`).
+    letters. `groups.new_group` and `machine.default_hold` choose the defaults of those two. ``backoff_ms`` has the
+    delay after the first failure, the second and so on, and its last value repeats. If it is empty, the delay doubles
+    (`groups.delivery.acknowledgements`).
     """
 
     filters: tuple[str, ...]
@@ -118,21 +119,29 @@ def _set_command(group: str, options: Mapping[str, Any]) -> str:
     return command("group set", group, options=words)
 
 
-def give_up_command(group: str, log: str) -> str:
-    """The command that lets retention remove the backlog of ``group`` in ``log``."""
-    options = ["--no-hold"]
-    if log != MAIN:
-        options += ["--log", log]
-    return command("group set", group, options=options)
+def last_resort(group: str, log: str, held_for: str | None) -> str:
+    """Says how to discard what ``group`` holds in ``log``: ``jobs`` or ``dead_letters``. The group keeps its hold."""
+    if held_for == "dead_letters":
+        return f"as a last resort, discard them with {_command_in(log, 'dlq drop', group)}"
+    return f"as a last resort, discard its backlog with {_command_in(log, 'group seek', group, '--to', 'new')}"
 
 
-def advice_for_full_log(group: str, log: str) -> str:
-    """What to do about a full ``log`` whose retention waits for ``group``.
+def advice_for_full_log(group: str, log: str, held_for: str | None) -> str:
+    """What to do about a full ``log`` whose retention waits for ``group``, first without a loss.
 
-    More workers are no cure, because a full log refuses what they publish, and their dead letters.
+    A full log takes acknowledgements, but refuses what workers publish, and their dead letters.
     """
-    more_space = "to lose nothing, add disk space or raise store_bytes_max"
-    return f"{more_space}; to give up its backlog, run {give_up_command(group, log)}"
+    cure = "let its workers finish its jobs"
+    if held_for == "dead_letters":
+        cure = f"redrive its dead letters with {_command_in(log, 'dlq redrive', group)}"
+    more_space = "if the workers publish results, first add disk space or raise store_bytes_max"
+    return f"to lose nothing, {cure}; {more_space}; {last_resort(group, log, held_for)}"
+
+
+def _command_in(log: str, verb: str, group: str, *options: str) -> str:
+    if log != MAIN:
+        options += ("--log", log)
+    return command(verb, group, options=options)
 
 
 def check_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -16,11 +16,12 @@ import trio
 
 from lanyinglog.errors import BadRequest, UnknownGroup
 from lanyinglog.format.groups import DEAD
-from lanyinglog.format.ranges import Range, RangeSet
+from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.topics import check_filter, uncovered
 from lanyinglog.groups.backlog_age import BacklogAge
 from lanyinglog.groups.backlog_count import BacklogCount
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
+from lanyinglog.groups.delivery.blocking_job import blocking_job
 from lanyinglog.groups.delivery.diagnosis import (
     counts_of,
     ever_missed,
@@ -35,6 +36,7 @@ from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.group import MemberConnection
 from lanyinglog.groups.matching import count_matching, first_matching
+from lanyinglog.log.seek import check_retained
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import Group, Settlement, check_change, encode_change, names_after
@@ -128,36 +130,45 @@ class GroupAdmin:
             raise BadRequest("nothing to change: give a filter, an ack timeout, max_deliver, a backoff or hold")
         term = await self._coordinator.term()
         unasked: list[str] = []
-        unread = failed = 0
+        discarded = 0
         if "filters" in self._known(group).settings.differing(changes):
             self._check_logs(group, [check_filter(text) for text in changes["filters"]])
             unasked = _unasked_filters(term.dispatcher(group), changes["filters"])
             await term.commit_skipped(group)
-            unread, failed = await self._jobs_outside(self._known(group), changes["filters"])
-        effects = {"unasked_filters": unasked, "discarded": unread + failed}
+            discarded = await self._jobs_outside(self._known(group), changes["filters"])
+        effects = {"unasked_filters": unasked, "discarded": discarded}
         if dry_run:
             return {**self._describe_in_full(term, group), **effects}
-        # Failed jobs are counted at their retry. The count comes first, so an election can only make it too high.
-        if unread:
-            await term.commit_settlements([Settlement(group, self._known(group).revision, RangeSet(), missed=unread)])
-        return {**await self._change("set", group, changes), **effects}
+        await self._count_missed(term, group, discarded)
+        delivered = term.hidden_jobs.delivered(group)  # the dispatcher of the new revision does not know them
+        row = await self._change("set", group, changes)
+        if "filters" in changes:
+            await term.hidden_jobs.settle(group, delivered)
+            row = self._describe_in_full(term, group)
+        return {**row, **effects}
 
-    async def _jobs_outside(self, group: Group, filters: Sequence[str]) -> tuple[int, int]:
-        """Counts the unfinished jobs of ``group`` that ``filters`` do not match: those that have never failed, and
-        those that have.
-        """
+    async def _count_missed(self, term: CoordinatorTerm, name: str, jobs: int) -> None:
+        """Counts ``jobs`` as missed. Call it before discarding them, so that an election can only count too many."""
+        if jobs:
+            await term.commit_settlements([Settlement(name, self._known(name).revision, RangeSet(), missed=jobs)])
+
+    async def _jobs_outside(self, group: Group, filters: Sequence[str]) -> int:
+        """Counts the unfinished jobs of ``group`` that ``filters`` do not match."""
         reader = self._reader
         removed = list(uncovered(group.settings.filters, by=filters))
         if not removed:
-            return 0, 0
+            return 0
+        unfinished = self._open_before(group, SEQ_MAX)
+        with_removed = await count_matching(reader, [*removed, *filters], unfinished)
+        return max(0, with_removed - await count_matching(reader, filters, unfinished))
 
-        async def count(spans: Sequence[Range]) -> int:
-            with_removed = await count_matching(reader, [*removed, *filters], spans)
-            return max(0, with_removed - await count_matching(reader, filters, spans))
-
-        unread = group.done.missing(reader.first_seq, reader.last_seq + 1)
-        failed = list(RangeSet.of_numbers(group.failed.within(reader.first_seq, SEQ_MAX)))
-        return await count(unread), await count(failed)
+    def _open_before(self, group: Group, stop: int) -> RangeSet:
+        """The retained seqs before ``stop`` that ``group`` has not settled, whatever their topics."""
+        stop = min(stop, self._reader.last_seq + 1)
+        seqs = RangeSet(group.done.missing(self._reader.first_seq, stop))
+        for seq in group.failed.within(self._reader.first_seq, stop):
+            seqs.add(seq, seq + 1)
+        return seqs
 
     def _check_logs(self, group: str, filters: Sequence[str]) -> None:
         """Raises unless a group's new ``filters`` fit this log. A group that was made for one log of several may stay
@@ -168,15 +179,30 @@ class GroupAdmin:
             routes.log_of_group(group, filters)
         routes.check_reader(self._reader.name, filters)
 
-    async def group_seek(self, group: str, to: str, number: int) -> dict[str, Any]:
+    async def group_seek(self, group: str, to: str, number: int, dry_run: bool | None = None) -> dict[str, Any]:
         """Moves a group, so that it delivers all messages from ``to`` on. ``number`` is a random id.
 
-        A seek forward settles all earlier messages, and a seek back none.
+        A seek back settles nothing. A seek forward settles all earlier messages, and the unfinished jobs among them
+        count as missed. A ``dry_run`` changes nothing, and returns how many jobs would be ``discarded``. Raises
+        `Trimmed` if retention has passed ``to``.
         """
-        await self._coordinator.term()
+        term = await self._coordinator.term()
+        if self._known(group).seek_id == number and not dry_run:  # a retry, which must not count the jobs again
+            return self._describe_in_full(term, group)
         start = await self._seq_of(to.strip(), self._known(group))
-        if await self._is_back(self._known(group), start):
-            return await self._change("seek_back", group, start, number, await self._redriven(group, start))
+        check_retained(self._reader, start)
+        is_back = await self._is_back(self._known(group), start)
+        redriven = await self._redriven(group, start)
+        discarded = 0
+        if not is_back:
+            filters = (*self._known(group).settings.filters, DEAD + group)
+            skipped = await count_matching(self._reader, filters, self._open_before(self._known(group), start))
+            discarded = skipped + len(redriven)  # a seek forward keeps no failed job, and no filter matches these
+        if dry_run:
+            return {**self._describe_in_full(term, group), "discarded": discarded}
+        if is_back:
+            return await self._change("seek_back", group, start, number, redriven)
+        await self._count_missed(term, group, discarded)
         return await self._change("seek", group, start, number)
 
     async def _is_back(self, group: Group, start: int) -> bool:
@@ -208,7 +234,7 @@ class GroupAdmin:
         if re.fullmatch(r"[0-9]{1,19}", to):
             if not 1 <= int(to) <= reader.last_seq + 1:
                 raise BadRequest(f"the log has no seq {to}: its newest is {reader.last_seq}")
-            return max(int(to), reader.first_seq)
+            return int(to)
         if re.fullmatch(r"-[1-9][0-9]{0,4}", to) and -int(to) <= LAST_MAX:
             return await reader.seq_of_last(group.settings.filters, -int(to)) or reader.first_seq
         now_ns = reader.wall_time().high_ns
@@ -218,7 +244,7 @@ class GroupAdmin:
             raise BadRequest(f"a group can seek to {choices} such as 2026-05-01T12:00Z or -2h, not to {to!r:.99}")
         if time_ns > now_ns + FUTURE_NS_MAX:
             raise BadRequest("that time is in the future: to skip all messages so far, seek to new")
-        return max(await reader.seq_at_time(time_ns), reader.first_seq)
+        return await reader.seq_at_time(time_ns)
 
     async def group_remove(self, group: str) -> dict[str, Any]:
         """Deletes a group and its progress. Its messages stay in the log."""
@@ -290,6 +316,10 @@ class GroupAdmin:
             "why": why.code,
             "words": why.text,
         }
+        blocking = blocking_job(group)
+        if blocking is not None:
+            row["blocked_by"] = blocking.seq
+            stuck = blocking.text
         if stuck:
             row["stuck"] = stuck
         if self._is_end_user(group.owner):

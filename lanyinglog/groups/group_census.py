@@ -24,6 +24,7 @@ from lanyinglog.errors import NotLeader
 from lanyinglog.groups.backlog_age import BacklogAge
 from lanyinglog.groups.backlog_count import BacklogCount
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
+from lanyinglog.groups.delivery.blocking_job import blocking_job
 from lanyinglog.groups.delivery.diagnosis import GroupCounts, counts_of, why_failing, why_stuck
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.reader import LogReader
@@ -56,6 +57,8 @@ class CensusRow(NamedTuple):
     failures: int = 0
     """The attempts that have failed since this node began to lead."""
     dead_lettered: int = 0
+    blocked_by: int = 0
+    """The seq of its `blocking_job`, or 0."""
 
 
 class Census(NamedTuple):
@@ -177,6 +180,9 @@ class GroupCensus:
         row = CensusRow(name, counts, 0.0, is_failing, streaks.total(name, group), group.dead)
         if not counts.behind:
             return row
+        blocking = blocking_job(group)
+        if blocking is not None:
+            row = row._replace(blocked_by=blocking.seq)
         exact = 0
         since = self._ages.known(name)
         if since is not None:
@@ -186,7 +192,7 @@ class GroupCensus:
         is_stuck = why_stuck(group, dispatcher, reader.last_seq, trio.current_time(), exact) is not None
         if since is not None:
             age_s = _age_s(since)
-        return row._replace(counts=counts, oldest_s=age_s, stuck=is_stuck or is_failing)
+        return row._replace(counts=counts, oldest_s=age_s, stuck=is_stuck or is_failing or blocking is not None)
 
 
 def _age_s(stored_ns: int) -> float:

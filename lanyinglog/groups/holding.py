@@ -3,6 +3,8 @@
 Retention stops at the first message that such a group has not settled, whatever its topic. A group with workers skips
 those of other topics as it reads, but commits that late. A group without workers reads nothing. So the leader settles
 them for both, once a group is in the older half of what the limits keep. In a log without limits this costs nothing.
+
+It also settles a failed job that is hidden (`hidden_jobs`), in case the purge or the change of filters has not.
 """
 
 from __future__ import annotations
@@ -15,9 +17,11 @@ import structlog
 import trio
 
 from lanyinglog.errors import LanyingError
+from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery.pending_acks import AT_ONCE_MAX
 from lanyinglog.groups.group import ActiveGroup
+from lanyinglog.groups.hidden_jobs import HiddenJobs
 from lanyinglog.groups.matching import first_matching
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.reader import LogReader
@@ -34,6 +38,8 @@ _log = structlog.get_logger()
 
 class HoldingTerm(Protocol):
     """What `HoldingGroups` needs of `coordinator.CoordinatorTerm`."""
+
+    hidden_jobs: HiddenJobs
 
     def active(self, name: str) -> ActiveGroup | None: ...
 
@@ -54,6 +60,7 @@ class HoldingGroups:
         self._reader = reader
         self._budget = WorkBudget()
         self._first_jobs: dict[str, _FirstJob] = {}  # so that a backlog is searched once
+        self._first_failed: dict[str, _FirstJob] = {}  # the same for the oldest failed job
         self._log_limiter = LogLimiter()
 
     async def run(self) -> None:
@@ -71,21 +78,55 @@ class HoldingGroups:
         """Settles the messages of other topics for the groups that have not settled all before ``middle``."""
         reader = self._reader
         self._first_jobs = {name: job for name, job in self._first_jobs.items() if name in reader.holding_groups}
+        self._first_failed = {name: job for name, job in self._first_failed.items() if name in reader.holding_groups}
         settlements = []
         for name in list(reader.holding_groups):
             await self._budget.spend(1)
-            group = reader.group_table.get(name)
-            if group is None or group.done.next_missing(reader.first_seq) >= middle:
+            try:
+                await self._settle_hidden_failure(name, middle)
+                settlement = await self._advance(name, middle)
+            except LanyingError as error:
+                if self._log_limiter.due(trio.current_time()):
+                    _log.warning("group_waits", group=name, why=error.message)
                 continue
-            active = self._term.active(name)
-            if active is not None:
-                active.flush_skipped()
-                continue
-            skipped = await self._skipped(name, group)
-            if skipped:
-                settlements.append(Settlement(name, group.revision, skipped))
+            if settlement is not None:
+                settlements.append(settlement)
         for some in in_entries(settlements):
             await self._term.commit_settlements(some)
+
+    async def _settle_hidden_failure(self, name: str, middle: int) -> None:
+        """Settles the group's oldest failed jobs before ``middle``, as far as they are hidden."""
+        reader = self._reader
+        group = reader.group_table.get(name)
+        if group is None:
+            return
+        oldest = _FirstJob(group.revision, group.failed.first_from(reader.first_seq), reader.purged)
+        if oldest.seq >= middle or self._first_failed.get(name) == oldest:
+            return
+        await self._budget.spend(_SEARCH_WORK + len(group.failed))
+        failed = RangeSet.of_numbers(group.failed.within(oldest.seq, middle))
+        visible = await first_matching(reader, (*group.settings.filters, DEAD + name), failed)
+        await self._term.hidden_jobs.settle(name, RangeSet(failed.within(0, visible or middle)))
+        self._first_failed[name] = oldest
+
+    async def _advance(self, name: str, middle: int) -> Settlement | None:
+        """Moves a group that has not settled all before ``middle``. Returns the settlement if it has no dispatcher."""
+        group = self._reader.group_table.get(name)
+        if group is None or group.done.next_missing(self._reader.first_seq) >= middle:
+            return None
+        active = self._term.active(name)
+        if active is not None:
+            active.flush_skipped()
+            if active.dispatcher.members:
+                return None
+        skipped = await self._skipped(name, group)
+        if not skipped:
+            return None
+        if active is None:
+            return Settlement(name, group.revision, skipped)
+        if not active.is_over:  # its workers have died, so it reads nothing, but it still has their jobs
+            active.hide(skipped)
+        return None
 
     async def _skipped(self, name: str, group: Group) -> RangeSet:
         """The unsettled messages before the first one that matches ``group``.
@@ -98,12 +139,7 @@ class HoldingGroups:
             return RangeSet()
         await self._budget.spend(_SEARCH_WORK + len(group.done))
         unsettled = RangeSet(islice(group.done.missing(reader.first_seq, reader.last_seq + 1), AT_ONCE_MAX))
-        try:
-            seq = await first_matching(reader, group.settings.filters, unsettled)
-        except LanyingError as error:
-            if self._log_limiter.due(trio.current_time()):
-                _log.warning("group_waits", group=name, why=error.message)
-            return RangeSet()
+        seq = await first_matching(reader, group.settings.filters, unsettled)
         if seq is None:
             return unsettled
         self._first_jobs[name] = _FirstJob(group.revision, seq, purged)

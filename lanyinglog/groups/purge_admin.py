@@ -1,4 +1,5 @@
-"""The operation ``topic_purge``: hides messages (`machine.purge`), and ends the copies that would outlive them.
+"""The operation ``topic_purge``: hides messages (`machine.purge`), settles their jobs, and ends the copies that
+would outlive them.
 
 The copies are pending dead letters, and retained MQTT messages. Only the leader can find them, because the state
 machine reads neither messages nor rows. So they go after the purge, and a retry finishes what an attempt has left.
@@ -9,6 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 from lanyinglog.format.routes import MAIN
+from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.groups.letter_admin import LetterAdmin
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.purge import Purged
@@ -18,8 +20,11 @@ from lanyinglog.wire.operations import OperationHandler
 class PurgeAdmin:
     """Purges topics of one log. ``purge_retained`` runs the operation ``retained_purge`` in ``main``."""
 
-    def __init__(self, service: LogService, letters: LetterAdmin, purge_retained: OperationHandler) -> None:
+    def __init__(
+        self, service: LogService, coordinator: GroupCoordinator, letters: LetterAdmin, purge_retained: OperationHandler
+    ) -> None:
         self._service = service
+        self._coordinator = coordinator
         self._letters = letters
         self._purge_retained = purge_retained
 
@@ -29,6 +34,7 @@ class PurgeAdmin:
         if reader.group_table:
             # A repetition hides nothing more. It commits after the dead letters that were proposed in the meantime.
             await admin.topic_purge(filter, number)
+            await (await self._coordinator.term()).hidden_jobs.settle_purged(filter)
         # The state forgets a filter when retention has passed all that it hides.
         through = reader.purged.filters.get(filter, reader.first_seq - 1)
         await self._letters.drop_purged(Purged({filter: through}))

@@ -25,7 +25,6 @@ from lanyinglog.log.scrub import Scrub
 from lanyinglog.log.state_checksum import StateChecksums
 from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.machine.purge import Purge
-from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.net.address import check_host, parse_address, parse_node_id
 from lanyinglog.raft.status import ReplicaStatus
 from lanyinglog.store.hot_copy import Part
@@ -84,7 +83,7 @@ class LogAdmin:
             "problem": core.applier.trimmer.stuck,
             "held_bytes": core.applier.trimmer.held_bytes,
             "held_by": core.applier.machine.holder,
-            "held_for": _held_for(core.applier.machine),
+            "held_for": core.applier.machine.held_for,
             "full": core.is_full,
             "drill": bool(reader.is_drill),
             "level": core.applier.machine.level,
@@ -266,13 +265,3 @@ def _checked_member(node: str, peer: str) -> tuple[str, str]:
         return parse_node_id("node", node), str(address)
     except ConfigError as error:
         raise BadRequest(error.message) from error
-
-
-def _held_for(machine: StateMachine) -> str | None:
-    """What the oldest message is that a group holds: ``jobs`` or ``dead_letters``. None if no group holds any."""
-    group = machine.groups.table.get(machine.holder or "")
-    if group is None or machine.held_seq > machine.last_seq:
-        return None
-    if machine.held_seq in group.letters:
-        return "dead_letters"
-    return "jobs"

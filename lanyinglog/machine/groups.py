@@ -36,6 +36,7 @@ from lanyinglog.format import codec
 from lanyinglog.format.batch import crc32c
 from lanyinglog.format.groups import CHANGEABLE, GroupSettings, Mode, check_group
 from lanyinglog.format.levels import (
+    CRASH_LIMIT_SINCE,
     GROUP_CHANGES_SINCE,
     HOLD_SINCE,
     MANY_GAPS_SINCE,
@@ -104,6 +105,8 @@ class Group:
     """The highest seq among the finished jobs of an exclusive group. It is 0 before the first, and after a seek."""
     active: str = ""
     """The id of an exclusive group's active worker, as far as a leader has recorded it (`groups.delivery.standby`)."""
+    crashes_max: int = 0
+    """A job that has crashed this many workers becomes a dead letter, whatever ``max_deliver`` is. 0 means no limit."""
     redriven: int = field(default=0, compare=False)
     """How many dead letters this process has seen redriven. The leader detects a redrive by it."""
 
@@ -181,13 +184,15 @@ class Group:
             counts.append(self.cleared)
         settings = list(self.settings.as_dict().values())
         row = [settings, self.number, self.paused, counts, self.done.flat(), self.letters.flat()]
-        has_worked = self.last_job or self.active
+        has_worked = self.last_job or self.active or self.crashes_max
         if self.changed_at or self.former or self.owner or has_worked:  # otherwise earlier versions can read it
             row += [self.changed_at, self.sought_at, self.seek_id, list(self.former)]
         if self.owner or has_worked:
             row.append(self.owner)
         if has_worked:
             row += [self.last_job, self.active]
+        if self.crashes_max:
+            row.append(self.crashes_max)
         return codec.pack(row)
 
     @classmethod
@@ -201,7 +206,9 @@ class Group:
         if changes[4:]:
             group.owner = changes[4]
         if changes[5:]:
-            group.last_job, group.active = changes[5:]
+            group.last_job, group.active = changes[5:7]
+        if changes[7:]:
+            group.crashes_max = changes[7]
         return group
 
 
@@ -310,15 +317,17 @@ class Groups:
             raise BadRequest(f"malformed group command: {error}") from error
         self.recent.note(name)
 
-    def _create(self, name: str, at: ApplyContext, options: Mapping[str, Any], start: int, owner: str = "") -> None:
+    def _create(
+        self, name: str, at: ApplyContext, options: Mapping[str, Any], start: int, owner: str = "", crashes_max: int = 0
+    ) -> None:
         known = self.table.get(check_group(name))
         if known is not None:
             known.check_options(name, options)
             return
         if len(self.table) >= GROUPS_MAX:
             raise BadRequest(f"the log has {GROUPS_MAX} groups already: remove some")
-        if type(owner) is not str:
-            raise ValueError(f"the owner {owner!r}")
+        if type(owner) is not str or type(crashes_max) is not int:
+            raise ValueError(f"the owner {owner!r}, and {crashes_max!r} crashes")
         why = self.why_not_more(owner, 1)
         if why:
             raise BadRequest(f"{why}: use the same groups again, or have some removed")
@@ -326,7 +335,7 @@ class Groups:
         settings = GroupSettings.of(options)
         if options.get("hold") is None and at.level >= HOLD_SINCE:
             settings = replace(settings, hold=holds_by_default(name, settings.filters, owner))
-        self.table[name] = Group(settings, at.entry, done, owner=owner)
+        self.table[name] = Group(settings, at.entry, done, owner=owner, crashes_max=crashes_max)
         add_held(self.held, owner, 1)
         self._changed.add(name.encode())
         self._note_hold(name)
@@ -401,6 +410,8 @@ class Groups:
         if changes.keys() & {"filters", "ack_timeout_s"}:  # the others don't concern workers or messages in flight
             group = self.table[name] = replace(group, changed_at=at.entry)
         group.settings, group.former = settings, tuple(former)
+        if options.get("max_deliver") is not None:  # a named limit replaces the default, and 0 means none at all
+            group.crashes_max = 0
         self._changed.add(name.encode())
         self._note_hold(name)
 
@@ -613,6 +624,8 @@ _CHANGES: Mapping[str, Callable[..., None]] = {
 
 def level_needed(verb: str, *values: Any) -> int:
     """The feature level that a command for one group needs, beyond that of groups as such."""
+    if verb == "create" and len(values) > 3:
+        return CRASH_LIMIT_SINCE
     if verb == "seek_back":
         return SEEK_BACK_SINCE
     if verb == "set" and bool(values) and values[0].get("hold") is not None:
@@ -628,10 +641,10 @@ def level_needed(verb: str, *values: Any) -> int:
 
 
 def encode_change(verb: str, group: str, *values: object) -> bytes:
-    """The body of a command for one group: ``create`` with options, the first seq and perhaps an owner, ``remove``,
-    ``pause`` with true or false, ``set`` with options, ``seek`` with a seq and a random id, ``seek_back`` with those
-    and the seqs of redriven dead letters, ``redrive`` and ``drop`` with a range of dead letters, ``clear`` with a count
-    of missed messages and the log's first seq."""
+    """The body of a command for one group: ``create`` with options, the first seq, and perhaps an owner and
+    `Group.crashes_max`, ``remove``, ``pause`` with true or false, ``set`` with options, ``seek`` with a seq and a
+    random id, ``seek_back`` with those and the seqs of redriven dead letters, ``redrive`` and ``drop`` with a range of
+    dead letters, ``clear`` with a count of missed messages and the log's first seq."""
     assert verb in _CHANGES
     return codec.pack([verb, group, *values])
 

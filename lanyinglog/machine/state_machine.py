@@ -106,6 +106,16 @@ class StateMachine(StateParts):
         self.runs_since_checkpoint += len(runs)
         return Applied(record, tuple(results), tuple(runs))
 
+    @property
+    def held_for(self) -> str | None:
+        """What the oldest message is that a group holds: ``jobs`` or ``dead_letters``. None if no group holds any."""
+        group = self.groups.table.get(self.holder or "")
+        if group is None or self.held_seq > self.last_seq:
+            return None
+        if self.held_seq in group.letters:
+            return "dead_letters"
+        return "jobs"
+
     def context(self, index: int, timestamp: int) -> ApplyContext:
         admit = None
         if self.logs.is_active:

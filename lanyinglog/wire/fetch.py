@@ -28,7 +28,7 @@ class Fetch(RequestWithStart, frozen=True):
     ``options`` and ``start`` are as in `Work`. The reply is `Deliver`, possibly empty. A retry with the same ``mark``
     gets the same messages. If ``create`` is false, it never creates the group. A gateway lists in ``readable`` what
     its caller may read, and the group's filters must lie within that. It also names the caller as the ``owner`` of a
-    group that the request creates (`format.owners`).
+    group that the request creates, and says whether that owner ``may_hold`` (`format.owners`).
     """
 
     KIND, NAME, FEATURE = 14, "fetch", "groups"
@@ -43,6 +43,7 @@ class Fetch(RequestWithStart, frozen=True):
         "create": Value(bool, or_null=True),
         "readable": Value(list, 0, READABLE_MAX, or_null=True, items=TEXT),
         "owner": Value(str, high=OWNER_BYTES_MAX, or_null=True),
+        "may_hold": Value(bool, or_null=True),
     }
     group: str
     options: Mapping[str, Any]
@@ -54,6 +55,7 @@ class Fetch(RequestWithStart, frozen=True):
     create: bool | None = None
     readable: tuple[str, ...] | None = None
     owner: str | None = None
+    may_hold: bool | None = None
 
 
 class Finished(NamedTuple):

@@ -2,82 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
-
 import pytest
 import trio
-from support.encoded_runs import OutgoingMessage, encode_run
-from support.log_cluster import log_cluster
+from support.groups.shop import LIMIT, open_shop
 
-from lanyinglog.errors import StorageFull
-from lanyinglog.format.batch import encode_batch
-from lanyinglog.format.groups import DEAD
-from lanyinglog.format.ranges import RangeSet
-from lanyinglog.groups.admin import GroupAdmin
-from lanyinglog.groups.coordinator import GroupCoordinator
-from lanyinglog.log.trimmer import HELD_S_MIN, Trimmer
-from lanyinglog.machine.commands import KIND_BATCH, KIND_GROUP, KIND_SETTLEMENT, KIND_TRANSACTION, join_transaction
-from lanyinglog.machine.groups import Settlement, encode_change, encode_settlements
-from lanyinglog.machine.transaction import Preconditions
+from lanyinglog.errors import StorageFull, Trimmed
+from lanyinglog.log.trimmer import Trimmer
 
 pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
-LIMIT = 20
-
-
-class Shop:
-    """A log that keeps `LIMIT` messages, with the group ``billing`` of ``orders.>``, which has no worker."""
-
-    def __init__(self, node, coordinator):
-        self.node, self.service = node, node.service
-        self.admin = GroupAdmin(node.service, coordinator)
-        self._number = 0
-
-    @property
-    def group(self):
-        return self.service.reader.group_table["billing"]
-
-    def _batch(self, topic, count=1):
-        self._number += 1
-        return encode_batch(bytes(16), self._number, [encode_run(topic, [OutgoingMessage(b"x")] * count)])
-
-    async def publish(self, topic, count=1):
-        return (await self.service.proposer.commit(KIND_BATCH, self._batch(topic, count), messages=count)).first_seq
-
-    async def pass_the_limit(self):
-        """Publishes other topics, and returns `log_info` once a hold would be reported."""
-        for _ in range(10):
-            await self.publish("clicks", LIMIT // 2)
-        await trio.sleep(10 + HELD_S_MIN)
-        return await self.service.admin.log_info()
-
-    async def settle(self, *done, failed=()):
-        failures = [(seq, 1, 1 << 62, 1) for seq in failed]
-        settlement = Settlement("billing", self.group.revision, RangeSet.of_numbers(done), failures=failures)
-        await self.service.proposer.commit(KIND_SETTLEMENT, encode_settlements([settlement]))
-
-    async def reject(self, seq):
-        preconditions = Preconditions([("billing", self.group.revision, seq)], is_dead_letter=True).encode()
-        letter = encode_batch(bytes(16), 1, [encode_run(DEAD + "billing", [OutgoingMessage(b"x")])])
-        stored = await self.service.proposer.commit(
-            KIND_TRANSACTION, join_transaction(preconditions, letter), messages=1
-        )
-        return stored.first_seq
-
-    def unfinished(self, *seqs):
-        return [seq for seq in seqs if self.group.is_open(seq)]
-
-
-@asynccontextmanager
-async def open_shop(*, limit=LIMIT, **options):
-    async with log_cluster(1) as cluster:
-        coordinator = GroupCoordinator(cluster.leader.service)
-        cluster.nursery.start_soon(coordinator.run)
-        await coordinator.term()
-        shop = Shop(cluster.leader, coordinator)
-        options = {"filters": ["orders.>"], **options}
-        await shop.service.proposer.commit(KIND_GROUP, encode_change("create", "billing", options, 1))
-        await shop.service.admin.log_set(messages=limit)
-        yield shop
 
 
 async def test_a_group_without_a_worker_holds_only_from_its_first_job():
@@ -135,19 +67,29 @@ async def test_what_was_trimmed_before_a_group_got_hold_holds_nothing_and_stays_
         assert (await shop.admin.group_info("billing"))["missed"] == missed > 2
 
 
-async def test_a_full_log_names_the_group_and_more_space_first_and_can_give_the_backlog_up():
+async def test_a_full_log_names_the_cures_without_loss_first_and_a_seek_frees_it():
     async with open_shop() as shop:
         await shop.publish("orders.eu")
         await shop.pass_the_limit()
         shop.node.has_space = False
         await shop.publish("clicks")
-        with pytest.raises(StorageFull, match=r"group billing: .*add disk space.*group set .*--no-hold"):
+        with pytest.raises(StorageFull, match=r"group billing: .*finish its jobs.*disk space.*group seek --to new"):
             await shop.publish("clicks")
         assert (await shop.service.admin.log_info())["full"]
-        await shop.admin.group_set("billing", hold=False)
+        await shop.admin.group_seek("billing", "new", 7)
         await trio.sleep(10)
         assert shop.service.reader.first_seq > LIMIT
-        assert (await shop.admin.group_info("billing"))["missed"] > 0
+        assert (shop.group.missed, shop.group.settings.hold) == (1, True)
+
+
+async def test_a_log_that_a_dead_letter_has_filled_advises_a_redrive_first():
+    async with open_shop() as shop:
+        await shop.reject(await shop.publish("orders.eu"))
+        await shop.pass_the_limit()
+        shop.node.has_space = False
+        await shop.publish("clicks")
+        with pytest.raises(StorageFull, match=r"dlq redrive billing.*disk space.*dlq drop billing"):
+            await shop.publish("clicks")
 
 
 async def test_new_filters_count_the_jobs_that_they_discard_and_a_dry_run_changes_nothing():
@@ -160,8 +102,8 @@ async def test_new_filters_count_the_jobs_that_they_discard_and_a_dry_run_change
         assert (row["discarded"], row["missed"], row["filters"]) == (4, 0, ["orders.>"])
         assert (await shop.admin.group_set("billing", dry_run=True, filters=[">"]))["discarded"] == 0
         row = await shop.admin.group_set("billing", filters=["orders.eu"])
-        assert (row["discarded"], row["missed"]) == (4, 3), "the failed job counts at its retry"
-        assert (await shop.admin.group_set("billing", filters=["orders.eu"]))["missed"] == 3, "a retry of the request"
+        assert (row["discarded"], row["missed"]) == (4, 4)
+        assert (await shop.admin.group_set("billing", filters=["orders.eu"]))["missed"] == 4, "a retry of the request"
 
 
 @pytest.mark.parametrize(
@@ -193,3 +135,38 @@ async def test_a_seek_back_keeps_a_redriven_dead_letter():
         await shop.admin.letters_redrive("billing")
         await shop.admin.group_seek("billing", str(done), 7)
         assert (list(shop.group.failed), shop.unfinished(rejected, done)) == ([letter], [done])
+
+
+async def test_a_seek_forward_counts_the_jobs_that_it_skips_once_and_a_dry_run_changes_nothing():
+    async with open_shop(limit=None) as shop:
+        done, failed, rejected = [await shop.publish("orders.eu") for _ in range(3)]
+        await shop.settle(done, failed=[failed])
+        await shop.publish("clicks", 5)
+        first = await shop.publish("orders.eu", 10)
+        await shop.reject(rejected)
+        await shop.admin.letters_redrive("billing")
+        plan = await shop.admin.group_seek("billing", "-3", 7, dry_run=True)
+        assert (plan["discarded"], plan["missed"], shop.unfinished(first)) == (1 + 7 + 1, 0, [first])
+        assert (await shop.admin.group_seek("billing", str(done), 7, dry_run=True))["discarded"] == 0
+        for _ in range(2):
+            assert (await shop.admin.group_seek("billing", "-3", 7))["missed"] == 9
+
+
+@pytest.mark.parametrize("position", ["1", "2020-01-01T00:00Z"])
+async def test_a_seek_to_a_position_that_retention_has_passed_is_refused(position):
+    async with open_shop() as shop:
+        first_seq = (await shop.pass_the_limit())["first_seq"]
+        with pytest.raises(Trimmed) as caught:
+            await shop.admin.group_seek("billing", position, 7)
+        assert (caught.value.hint, shop.group.sought_at) == (str(first_seq), 0)
+        assert (await shop.admin.group_seek("billing", "first", 7))["floor"] == first_seq - 1
+
+
+async def test_only_a_new_group_is_refused_a_start_that_retention_has_passed():
+    async with open_shop() as shop:
+        await shop.pass_the_limit()
+        term = await shop.coordinator.term()
+        await term.find("billing", {"filters": ["orders.>"]}, 1)
+        with pytest.raises(Trimmed):
+            await term.find("index", {"filters": ["orders.>"]}, 1)
+        assert (await term.find("index", {"filters": ["orders.>"]}, 0)).dispatcher.group.floor > LIMIT

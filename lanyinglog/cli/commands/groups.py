@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from typing import Any
 
 import click
 
 from lanyinglog.cli.commands.fate import list_jobs
 from lanyinglog.cli.connect import Client, log_option, with_client
 from lanyinglog.cli.group_status import group_cells, group_columns, of_group, print_group
-from lanyinglog.cli.options import Command
+from lanyinglog.cli.options import Command, Count, command_here
 from lanyinglog.cli.retry_options import retry_arguments, retry_options
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.output import MISSED_NOTE
 from lanyinglog.cli.terminal.units import counted
 from lanyinglog.client.consumer.cursor import check_filters
-from lanyinglog.errors import ConfigError
+from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.groups import check_group
 from lanyinglog.format.routes import MAIN
 from lanyinglog.text.values import parse_time
+from lanyinglog.wire.fields import SEQ_MAX
 
 
 @click.group()
@@ -103,20 +105,31 @@ def _confirm_filters(client: Client, name: str, filters: Sequence[str]) -> None:
     metavar="first|new|SEQ|TIME|-N",
     help="The next message to deliver. TIME is a date, a time, or a time ago such as -2h.",
 )
+@click.option("--yes", is_flag=True, help="Do not ask before discarding unfinished jobs.")
 @of_group
-def seek(name: str, to: str, client: Client, form: str) -> None:
+def seek(name: str, to: str, yes: bool, client: Client, form: str) -> None:
     """Move GROUP back to process messages again, or forward to skip them.
 
-    All messages from the position on are delivered. A seek forward finishes the earlier ones, and a seek back none.
-    Jobs in progress are lost to their workers. Dead letters stay.
+    All messages from the position on are delivered. If the seek would skip unfinished jobs, it asks first, and those
+    count as missed. A seek back skips none. Jobs in progress are lost to their workers. Dead letters stay.
     """
     time_ns = parse_time(to, now_ns=time.time_ns(), is_local=True)  # the node would take it for UTC
-    before = client.ask("group_info", group=name)["floor"] + 1
     position = to if time_ns is None else f"{time_ns}ns"
+    if not yes:
+        _confirm_seek(client, name, position)
+    before = client.ask("group_info", group=name)["floor"] + 1
     row = client.seek_group(name, position)
     if output.is_table(form) and before != row["floor"] + 1:  # a seek back leaves it at an older unfinished job
         output.note(f"moved {name} from seq {before} to seq {row['floor'] + 1}")
     print_group(row | {"floor_before": before - 1}, form)
+
+
+def _confirm_seek(client: Client, name: str, position: str) -> None:
+    """Asks if a seek of the group ``name`` to ``position`` would skip unfinished jobs."""
+    plan = client.ask("group_seek", group=check_group(name), to=position, number=1, dry_run=True)
+    if plan["discarded"]:
+        jobs = counted(plan["discarded"], "unfinished job")
+        output.confirm(f"This moves {name} forward. Discard {jobs} in the log {plan.get('log', MAIN)}?")
 
 
 @group.command(cls=Command)
@@ -139,6 +152,22 @@ def retry(name: str, client: Client, form: str) -> None:
     """Redeliver the failed messages of GROUP now, whatever their backoff. Dead letters stay."""
     row = client.ask("group_retry", group=name)
     output.print_result(row, f"made {row['retried']:,} failed messages of {name} due", form=form)
+
+
+@group.command(cls=Command)
+@of_group
+@click.argument("seq", type=Count(1, SEQ_MAX))
+def reject(name: str, seq: int, client: Client, form: str) -> None:
+    """Make the unfinished job SEQ of GROUP a dead letter, so that the jobs behind it go on.
+
+    If a worker is running the job, the command waits until that attempt has failed.
+    """
+    row = client.ask("group_reject", group=name, seq=seq)
+    if not row["rejected"]:
+        error = BadRequest(f"message {seq} is not an unfinished job of {name}")
+        error.advice = f"it may be finished or a dead letter already: see {command_here('group jobs', name)}"
+        raise error
+    output.print_result(row, f"made message {seq} a dead letter of {name}", form=form)
 
 
 @group.command(name="clear-missed", cls=Command)
@@ -166,10 +195,25 @@ def clear_missed(name: str | None, every: bool, client: Client, form: str) -> No
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @of_group
 def remove(name: str, yes: bool, client: Client, form: str) -> None:
-    """Delete GROUP and its acknowledgements. Its messages stay in the log."""
-    row = client.ask("group_info", group=name)
+    """Delete GROUP and its acknowledgements. Its messages stay in the log. Stop its workers first."""
+    row = _group_without_workers(client, name)
     if not yes:
         backlog = f"up to {counted(row['behind'], 'unfinished job')} and {counted(row['letters'], 'dead letter')}"
         output.confirm(f"Remove the group {name} from the log {row.get('log', MAIN)}, with {backlog}?")
+        _group_without_workers(client, name)  # one may have started before the answer
     client.ask("group_remove", group=name)
     output.print_result({"group": name, "removed": True}, f"removed {name}", form=form)
+
+
+def _group_without_workers(client: Client, name: str) -> dict[str, Any]:
+    """Describes the group ``name``. Raises `BadRequest` if a worker is connected to it, or has one of its jobs."""
+    row = client.ask("group_info", group=name)
+    connected = sum(worker["address"] is not None for worker in row["workers"])
+    if connected:
+        error = BadRequest(f"{name} has {counted(connected, 'worker')}, so it was not removed")
+    elif row["held"]:  # a worker over HTTP is connected only during its requests
+        error = BadRequest(f"workers of {name} have {counted(row['held'], 'job')} in progress, so it was not removed")
+    else:
+        return row
+    error.advice = "stop them first: a worker that starts again would create the group anew, and repeat all its jobs"
+    raise error

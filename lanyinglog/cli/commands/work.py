@@ -58,7 +58,7 @@ LEAVE_S_MAX = 5.0
 @click.option(
     "--hold/--no-hold",
     default=None,
-    help="Whether retention keeps a new group's unfinished jobs and dead letters.  [--hold for a backend]",
+    help="Whether retention keeps a new group's unfinished jobs and dead letters.  [--hold, unless for an end user]",
 )
 @option(
     "--grace", "grace_s", type=Seconds(), default=25.0, metavar="AGE", help="How long a stop waits for jobs.  [25s]"

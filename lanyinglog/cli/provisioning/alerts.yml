@@ -141,7 +141,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The group {{ $labels.group }} holds back retention, so the log {{ or $labels.log \"main\" }} grows beyond its limits"
-          description: "Have its jobs finished, and redrive or drop its dead letters. If the log is full, add space, which loses nothing. lanyinglog group set --no-hold gives up the backlog."
+          description: "Have its jobs finished, and redrive or drop its dead letters. Adding space loses nothing either. As a last resort, lanyinglog group seek --to new discards the backlog."
       - alert: LanyinglogDiskLow
         expr: min by (cluster, instance) (lanyinglog_disk_free_bytes / lanyinglog_disk_bytes) < 0.15
         for: 10m
@@ -207,11 +207,17 @@ groups:
           summary: "The group {{ $labels.group }} has waiting messages and no worker"
           description: "Start a worker, or remove the group."
       - alert: LanyinglogGroupStuck
-        expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_stuck{group!="*users"}[2m])) > 0
+        expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_stuck{group!="*users"}[2m])) > 0 unless on (cluster, log, group) last_over_time(lanyinglog_group_blocking_seq[2m])
         labels: {severity: warning}
         annotations:
           summary: "The workers of the group {{ $labels.group }} make no progress, or all its jobs fail"
           description: "lanyinglog group info has the cause, such as a handler that hangs, or jobs that all fail."
+      - alert: LanyinglogGroupBlocked
+        expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_blocking_seq[2m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Message {{ $value | printf \"%.0f\" }} keeps failing in the ordered group {{ $labels.group }}, and blocks later ones"
+          description: "lanyinglog group jobs says why. Fix the cause, or make it a dead letter with lanyinglog group reject."
       - alert: LanyinglogDeadLetters
         expr: max by (cluster, log, group) (last_over_time(lanyinglog_group_dead_letters{group!="*users"}[2m])) > 0
         labels: {severity: warning}

@@ -24,6 +24,7 @@ from lanyinglog.errors import (
     BadRequest,
     ConfigError,
     Forbidden,
+    Trimmed,
     Unavailable,
     UnknownGroup,
     UnknownLog,
@@ -172,8 +173,13 @@ class Webhooks:
         for log in logs:
             if existing[log] is not None:
                 await self._remove_group(name, log)  # an earlier add or remove was interrupted
-            async with worker(log, start if log in wanted else "new"):  # the first worker creates the group
-                pass
+            try:
+                async with worker(log, start if log in wanted else "new"):  # the first worker creates the group
+                    pass
+            except Trimmed:  # the groups in the other logs would hold back retention, although there is no webhook
+                for other in logs:
+                    await self._remove_group(name, other)
+                raise
         secret = WebhookSecrets(secrets.token_bytes(SECRET_BYTES))
         puts = [
             tables.put(WEBHOOKS_TABLE, name, endpoint.encode()),

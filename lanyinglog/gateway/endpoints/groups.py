@@ -95,7 +95,9 @@ _OPTIONS = (
     replace(FILTER, text="Topic filter of a new group. May be repeated.", default=None),
     Parameter("mode", "The ordering mode of a new group.", _mode, {"enum": list(Mode)}),
     _option("ack_timeout_s", "Seconds after which an unacknowledged delivery counts as failed."),
-    _option("max_deliver", "Failed deliveries after which a message becomes a dead letter."),
+    _option(
+        "max_deliver", "Failures before a dead letter; 0 means no limit. 10 in a new `shared` group, and otherwise 0."
+    ),
     Parameter(
         "backoff",
         "The delays before retries, such as 1s,30s,10m, of which the last repeats; or default.",
@@ -144,7 +146,8 @@ async def _fetch(request: Request) -> Response | None:
     mark = MARK_MIN + randbelow(MARK_MAX - MARK_MIN + 1)
     wait_ms = int(values["wait"] * 1_000)
     asked = Fetch(name, options | filters, start, values["max"], wait_ms, mark, log, create="filters" in options)
-    asked = structs.replace(asked, owner=request.rights.owner or None)
+    if request.rights.owner:
+        asked = structs.replace(asked, owner=request.rights.owner, may_hold=request.rights.may_hold)
     if not request.rights.everywhere:  # the group may get other filters while the request waits
         readable = [*asked.options["filters"], *filter(TEXT.fits, request.rights.readable)]
         asked = structs.replace(asked, readable=tuple(readable[:READABLE_MAX]))
@@ -405,7 +408,7 @@ async def _set(request: Request) -> Response:
 
 
 async def _seek(request: Request) -> Response:
-    """Move a consumer group. A seek forward settles the messages before the position, and a seek back none."""
+    """Move a consumer group. A seek forward discards the jobs before the position, which count as `missed`."""
     await _refuse_body(request, "seek", "to=first")
     request.rights.check(Right.ADMIN)
     if request.values["to"] is None:

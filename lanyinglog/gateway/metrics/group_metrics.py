@@ -47,6 +47,8 @@ def _metrics(census: Census) -> Iterator[Metric]:
     yield gauges("group_paused", "1 if the group is paused.", "group", by_group("paused"))
     text = "1 if the group's work is stuck: its workers make no progress, or all its jobs fail."
     yield gauges("group_stuck", text, "group", {row.group: row.stuck for row in rows})
+    text = "The seq of a job that has failed ten times in an ordered group without `max_deliver`. Otherwise absent."
+    yield gauges("group_blocking_seq", text, "group", {row.group: row.blocked_by for row in rows if row.blocked_by})
     ages = {row.group: row.oldest_s for row in rows if row.oldest_s is not None}
     text = "Age of the oldest unsettled message, or 0 if there is none. Absent until the leader has found it."
     yield gauges("group_oldest_message_age_seconds", text, "group", ages)

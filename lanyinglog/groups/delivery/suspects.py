@@ -40,6 +40,9 @@ class Suspects:
     def count_death(self, seq: int) -> None:
         self._deaths[seq] = self._deaths.get(seq, 0) + 1
 
+    def deaths_of(self, seq: int) -> int:
+        return self._deaths.get(seq, 0)
+
     def needs_isolation(self, seq: int) -> bool:
         return self._deaths.get(seq, 0) >= DEATHS_MAX
 

@@ -1,0 +1,79 @@
+"""Settles the open jobs that a purge or new filters have hidden from their consumer group.
+
+A group skips such a job when it next reads it. That may be never, if the job has failed and waits for a day, or if its
+worker has died. Until then the job would hold back retention, and in an ordered group the later jobs of its key.
+
+The state machine does not know the topics of jobs, so the leader looks them up. The group's dispatcher then drops them,
+and lets a job that a worker has end first (`Reading.hide`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Protocol
+
+from lanyinglog.errors import UnknownGroup
+from lanyinglog.format.groups import DEAD
+from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.routes import overlap
+from lanyinglog.groups.group import ActiveGroup
+from lanyinglog.groups.matching import not_matching
+from lanyinglog.groups.work_budget import WorkBudget
+from lanyinglog.log.reader import LogReader
+
+
+class HidingTerm(Protocol):
+    """What `HiddenJobs` needs of `coordinator.CoordinatorTerm`."""
+
+    budget: WorkBudget
+
+    def active(self, name: str) -> ActiveGroup | None: ...
+
+    async def find(self, name: str, options: Mapping[str, Any], start_seq: int | None) -> ActiveGroup: ...
+
+    async def commit_skipped(self, name: str) -> None: ...
+
+
+class HiddenJobs:
+    def __init__(self, term: HidingTerm, reader: LogReader) -> None:
+        self._term = term
+        self._reader = reader
+
+    async def settle_purged(self, pattern: str) -> None:
+        """Settles the jobs of all groups that a purge of the filter ``pattern`` has hidden."""
+        for name, group in list(self._reader.group_table.items()):
+            await self._term.budget.spend(1)
+            active = self._term.active(name)
+            if active is None and not group.failed:
+                continue
+            if not any(overlap(pattern, own) for own in (*group.settings.filters, DEAD + name)):
+                continue
+            if active is not None:
+                await self._term.budget.spend(active.dispatcher.size)
+                active.note_purges(self._reader.purged)
+            await self.settle(name, self.delivered(name))
+
+    def delivered(self, name: str) -> RangeSet:
+        """The open jobs of a group that some worker has had. The group skips the others by itself."""
+        seqs: set[int] = set()
+        if name in self._reader.group_table:
+            seqs.update(self._reader.group_table[name].failed)
+        active = self._term.active(name)
+        if active is not None:
+            seqs.update(active.dispatcher.delivered)
+        return RangeSet.of_numbers(seqs)
+
+    async def settle(self, name: str, seqs: RangeSet) -> None:
+        """Settles those of ``seqs`` that are hidden from the group ``name``. Raises as `LogReader.read` does."""
+        group = self._reader.group_table.get(name)
+        if group is None:
+            return
+        hidden = await not_matching(self._reader, (*group.settings.filters, DEAD + name), seqs)
+        if not hidden:
+            return
+        with suppress(UnknownGroup):  # it has been removed meanwhile
+            active = await self._term.find(name, {}, None)
+            if active.dispatcher.group.settings.filters == group.settings.filters:  # newer ones may match them again
+                active.hide(hidden)
+                await self._term.commit_skipped(name)
