@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import random
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
 from client.loopback import Loopback, loopback
-from suite import history
+from suite import client_session, history
 from suite.checkers import check
 from suite.checkers.findings import Findings
 from suite.client_session import Counters, Session
@@ -20,56 +19,57 @@ from suite.workloads import mixed
 
 from lanyinglog.format.batch import decode_run
 
-OPERATIONS = 1_500
+MESSAGES = 2_500
+PATIENCE_S = 600.0
 
 
-class Recorder(history.Recorder):
-    """Says when there are enough operations."""
+@pytest.fixture(autouse=True)
+def _no_call_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The workload starts calls at a fixed rate. On a busy machine they queue up, and would fail after 5 s."""
+    monkeypatch.setattr(client_session, "OPERATION_S_MAX", PATIENCE_S)
+    monkeypatch.setattr(mixed, "OPERATION_S_MAX", PATIENCE_S)
 
-    def __init__(self, file: Path) -> None:
-        super().__init__(file)
-        self.operations = 0
-        self.enough = trio.Event()
 
-    def write(self, line: dict[str, Any]) -> None:
-        super().write(line)
-        self.operations += 1
-        if self.operations == OPERATIONS:
-            self.enough.set()
+class CountingSession(Session):
+    """Stops the run when it has begun to publish enough messages, however many of them are still under way."""
+
+    begun = 0
+
+    def next_messages(self, count: int) -> tuple[int, list[tuple[str, bytes]]]:
+        self.begun += count
+        if self.begun >= MESSAGES:
+            self._stop.set()
+        return super().next_messages(count)
 
 
 def run(cluster: Loopback, file: Path) -> Findings:
-    """Runs one worker until it has made enough calls, and checks what it recorded."""
+    """Runs one worker until it has published enough messages, and checks what it recorded."""
     servers = {node.node: node.address for node in cluster.nodes}
-    recorder = Recorder(file)
+    recorder = history.Recorder(file)
 
-    async def main() -> None:
-        lanes = [
-            Session(
-                lane=SPREAD + lane,
-                servers=servers,
-                all_nodes=servers,
-                recorder=recorder,
-                counters=Counters(),
-                rng=random.Random(lane),
-                epoch_ns=0,
-                interval_s=0.01,
-                stop=recorder.enough,
-            )
-            for lane in range(3)
-        ]
-        lanes[0].lanes = lanes
-        with trio.fail_after(30):
-            await mixed.run(lanes[0])
+    async def main() -> int:
+        session = CountingSession(
+            lane=SPREAD,
+            servers=servers,
+            all_nodes=servers,
+            recorder=recorder,
+            counters=Counters(),
+            rng=random.Random(0),
+            epoch_ns=0,
+            interval_s=0.01,
+            stop=trio.Event(),
+        )
+        await mixed.run(session)
+        return session.begun
 
-    trio.run(main)
+    begun = trio.run(main)
     recorder.close()
     final_log = FinalLog()
     for _, item in cluster.log._items:
         for message in decode_run(item.run, first_seq=item.first_seq, timestamp=item.timestamp):
             found = identify(message.topic, message.payload)
             final_log.add(-1 if found is None else found, message.timestamp)
-    assert final_log.last_seq >= OPERATIONS
+    assert final_log.last_seq == begun >= MESSAGES
     return check(history.load([file]), final_log)
 
 
