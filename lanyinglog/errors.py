@@ -174,13 +174,16 @@ class ProducerUnknown(BadRequest):
 
 
 class KeyReused(BadRequest):
-    """An idempotency key is already stored with other content, or names a delayed message that was cancelled.
+    """The operation with this idempotency key is already stored, with other content, or was delayed and cancelled.
 
     ``hint`` is ``SEQ:COUNT`` of the batch that the key has, or None if that is a delayed one.
     """
 
     code = "key_reused"
-    advice = "give new content a new key; if attempts may differ, pass identified_by with each, also the first"
+    advice = (
+        "a retry is already stored, so do not send it again; if attempts may differ, pass identified_by with each,"
+        " also the first; only a new operation gets a new key"
+    )
 
     @property
     def first_seq(self) -> int:

@@ -21,8 +21,16 @@ ANYONE = "anyone"
 """The owner of what anonymous clients create."""
 _OF_TOKEN = "token:"
 END_USER = "!"
-"""A batch's *sender* is its owner, with this in front if that is an end user, whose producer ids are its own. The
-web port omits it, because there a user can't choose the producer id."""
+"""A batch's *sender* is its owner, with this in front if that is an end user, whose producer ids are its own. Every
+owner is an end user, so a batch's alias always has the mark. The web port omits it only from the batch itself, which
+has the ids of the previous release (`client.producer.ids.WebKey`)."""
+
+
+def as_end_user(sender: str) -> str:
+    """``sender`` with the mark of an end user, unless it is a backend."""
+    if not sender or sender.startswith(END_USER):
+        return sender
+    return END_USER + sender
 
 
 def token_owner(key: str, user: str) -> str:

@@ -11,10 +11,10 @@ stored entry is exactly the engine's command, and nothing is copied to add or st
     16  ..  commands: u8 kind, three zero bytes, u32 length, bytes
 
 Commands are in arrival order. Batches have kind 1, or 6 if they have preconditions (`transaction`). Kind 24 is a
-batch whose precondition is its idempotency key. Kinds 18 and 19 change MQTT sessions, and may have a batch too
-(`mqtt.commands`). Kind 21 stands for a batch that its conditions refused (`refusals`). Every other kind belongs to a
-part of the state (`state_machine.PARTS`). A membership change has an entry of its own: it takes effect as soon as it is
-in a node's log, and can be detected there without parsing.
+batch whose precondition is its idempotency key, or its alias, or the alias and then the key. Kinds 18 and 19 change
+MQTT sessions, and may have a batch too (`mqtt.commands`). Kind 21 stands for a batch that its conditions refused
+(`refusals`). Every other kind belongs to a part of the state (`state_machine.PARTS`). A membership change has an entry
+of its own: it takes effect as soon as it is in a node's log, and can be detected there without parsing.
 
 A new leader's no-op is the single byte 1.
 """
@@ -27,7 +27,7 @@ from collections.abc import Sequence
 import msgspec
 
 from lanyinglog.format import levels
-from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, SkimmedBatch, skim_batch
+from lanyinglog.format.batch import ALIAS_BYTES, IDEMPOTENCY_KEY_BYTES, SkimmedBatch, skim_batch
 
 NO_OP = b"\x01"
 KIND_BATCH = 1
@@ -84,6 +84,10 @@ SINCE = {
 _HEAD = struct.Struct("<BBHIQ")
 _COMMAND = struct.Struct("<BxxxI")
 _PRECONDITIONS_SIZE = struct.Struct("<I")
+KEYED_DELAY_HEAD = struct.Struct(f">{IDEMPOTENCY_KEY_BYTES}sB")
+"""An idempotency key, and the flags below. An alias may follow, and then the command that delays the batch."""
+HAS_DURATION = 1
+HAS_ALIAS = 2
 HEAD_BYTES = _HEAD.size
 COMMAND_HEAD_BYTES = _COMMAND.size
 COMMANDS_MAX = 0xFFFF
@@ -158,20 +162,32 @@ def batch_of(kind: int, body: bytes) -> SkimmedBatch | None:
     return None
 
 
-def batch_command(batch: bytes, idempotency_key: bytes | None) -> tuple[int, bytes]:
+def batch_command(batch: bytes, idempotency_key: bytes | None, alias: bytes | None = None) -> tuple[int, bytes]:
     """The kind and body of the command that stores ``batch``."""
-    if idempotency_key is None:
+    if idempotency_key is None and alias is None:
         return KIND_BATCH, batch
-    return KIND_KEYED_BATCH, join_transaction(idempotency_key, batch)
+    return KIND_KEYED_BATCH, join_transaction((alias or b"") + (idempotency_key or b""), batch)
 
 
-def idempotency_key_of(kind: int, body: bytes) -> bytes | None:
-    """The idempotency key of a command that is not in an entry yet."""
+def key_and_alias(preconditions: bytes) -> tuple[bytes | None, bytes | None]:
+    """The idempotency key and the alias in the preconditions of a `batch_command`. Neither if they are malformed."""
+    if len(preconditions) == IDEMPOTENCY_KEY_BYTES:
+        return preconditions, None
+    if len(preconditions) in (ALIAS_BYTES, ALIAS_BYTES + IDEMPOTENCY_KEY_BYTES):
+        return preconditions[ALIAS_BYTES:] or None, preconditions[:ALIAS_BYTES]
+    return None, None
+
+
+def key_and_alias_of(kind: int, body: bytes) -> tuple[bytes | None, bytes | None]:
+    """The idempotency key and the alias of a command that is not in an entry yet."""
     if kind == KIND_KEYED_BATCH:
-        return _split(body, 0, len(body))[0]
-    if kind == KIND_KEYED_DELAY:
-        return body[:IDEMPOTENCY_KEY_BYTES]
-    return None
+        return key_and_alias(_split(body, 0, len(body))[0])
+    if kind != KIND_KEYED_DELAY:
+        return None, None
+    key, flags = KEYED_DELAY_HEAD.unpack_from(body)
+    if flags & HAS_ALIAS:
+        return key, body[KEYED_DELAY_HEAD.size : KEYED_DELAY_HEAD.size + ALIAS_BYTES]
+    return key, None
 
 
 def join_transaction(preconditions: bytes, batch: bytes) -> bytes:

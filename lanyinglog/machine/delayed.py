@@ -27,11 +27,13 @@ from typing import NamedTuple
 from sortedcontainers import SortedDict
 
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError
-from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, owner_of, sender_of, skim_batch
-from lanyinglog.format.levels import ALIKE_SINCE, DELAY_OUTCOMES_SINCE, END_USERS_SINCE, OWNERS_SINCE
+from lanyinglog.format.batch import ALIAS_BYTES, owner_of, sender_of, skim_batch
+from lanyinglog.format.levels import ALIASES_SINCE, ALIKE_SINCE, DELAY_OUTCOMES_SINCE, END_USERS_SINCE, OWNERS_SINCE
 from lanyinglog.format.notifications import NOTIFY_TOPIC
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.results import Stored
+from lanyinglog.machine.commands import HAS_ALIAS, HAS_DURATION, KEYED_DELAY_HEAD
+from lanyinglog.machine.idempotency_keys import kept_of
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.machine.tables import parse_changes
 
@@ -48,8 +50,6 @@ MOVED_NS_MAX = 1_000_000
 KEY = struct.Struct(">QQ")
 """When a batch is due (ns since the epoch), and its id, in this order."""
 _DELAY = struct.Struct(">Q")
-_KEYED = struct.Struct(f">{IDEMPOTENCY_KEY_BYTES}s?")
-"""An idempotency key, and whether the command that follows delays by a duration."""
 _SHORTEN = struct.Struct(f">{KEY.size}sI")
 """The key of a batch, and the number of messages that it must still have."""
 _OF_DELAY = b"d"
@@ -95,7 +95,9 @@ class DelayedBatches:
         self._ordinal = 0  # of the newest outcome
         self._fresh: dict[bytes, bytes | None] = {}  # rows that are in no checkpoint yet
 
-    def put(self, body: bytes, at: ApplyContext, idempotency_key: bytes | None = None) -> int:
+    def put(
+        self, body: bytes, at: ApplyContext, idempotency_key: bytes | None = None, alias: bytes | None = None
+    ) -> int:
         """Applies a delay command (`encode_delay`) and returns the due time. A retry returns the original due time, by
         which the batch can be cancelled.
         """
@@ -105,14 +107,11 @@ class DelayedBatches:
             raise BadRequest("malformed delayed batch")
         id, number, runs = skimmed
         sender = sender_of(batch, runs)
-        producer = at.producers.key_of(id, sender, is_first=number == 1)
-        verdict = at.producers.verdict(producer, number)
-        if verdict is None:
-            # Without the id, another batch under the key is always an error. The reply could not name it.
-            verdict = at.producers.key_verdict(idempotency_key, sender)
+        producer, verdict = at.producers.look_up(id, number, sender, idempotency_key, alias)
         if isinstance(verdict, LanyingError):
             raise verdict
-        due = int(KEY.unpack(key)[0])
+        due: int
+        due, delayed_id = KEY.unpack(key)
         if verdict is not None:  # a duplicate
             return verdict.first_seq or due
         if at.admit is not None:
@@ -132,7 +131,7 @@ class DelayedBatches:
         # It has no seq yet, so the ack's seq field holds its due time.
         remembered_due = due if at.level >= ALIKE_SINCE else 0
         ack = Stored(remembered_due, 0, at.timestamp)
-        at.producers.accept(producer, number, ack, at.level, sender, idempotency_key)
+        at.producers.accept(producer, number, ack, at.level, *kept_of(id, sender, idempotency_key, alias, delayed_id))
         self.bytes += len(batch) - self.sizes.get(key, 0)
         self.sizes[key] = len(batch)
         self._fresh[key] = batch
@@ -195,13 +194,15 @@ class DelayedBatches:
             if not self.writers[table]:
                 del self.writers[table]
 
-    def put_for(self, body: bytes, at: ApplyContext, idempotency_key: bytes | None = None) -> int:
+    def put_for(
+        self, body: bytes, at: ApplyContext, idempotency_key: bytes | None = None, alias: bytes | None = None
+    ) -> int:
         """Applies a command that delays a batch by a duration (`encode_delay_for`), remembers that duration, and
         returns the due time.
         """
         if len(body) < _DELAY.size:
             raise BadRequest("malformed delayed batch")
-        waiting, due = len(self.sizes), self.put(body[_DELAY.size :], at, idempotency_key)
+        waiting, due = len(self.sizes), self.put(body[_DELAY.size :], at, idempotency_key, alias)
         if len(self.sizes) > waiting:
             key = KEY.pack(due, KEY.unpack_from(body, _DELAY.size)[1])
             self.delays[key] = _DELAY.unpack_from(body)[0]
@@ -210,12 +211,19 @@ class DelayedBatches:
 
     def put_keyed(self, body: bytes, at: ApplyContext) -> int:
         """Applies a delay command with an idempotency key (`encode_keyed`), and returns the due time."""
-        if len(body) < _KEYED.size:
+        if len(body) < KEYED_DELAY_HEAD.size:
             raise BadRequest("malformed delayed batch")
-        idempotency_key, has_duration = _KEYED.unpack_from(body)
-        if has_duration:
-            return self.put_for(body[_KEYED.size :], at, idempotency_key)
-        return self.put(body[_KEYED.size :], at, idempotency_key)
+        idempotency_key, flags = KEYED_DELAY_HEAD.unpack_from(body)
+        start = KEYED_DELAY_HEAD.size
+        alias = None
+        if flags & HAS_ALIAS:
+            if at.level < ALIASES_SINCE:
+                raise BadRequest("the log's feature level does not support aliases yet")
+            alias = body[start : start + ALIAS_BYTES]
+            start += ALIAS_BYTES
+        if flags & HAS_DURATION:
+            return self.put_for(body[start:], at, idempotency_key, alias)
+        return self.put(body[start:], at, idempotency_key, alias)
 
     def cancel(self, body: bytes, at: ApplyContext) -> int:
         """Applies a command that cancels a delayed batch. Returns 1 if it was still pending, else 0."""
@@ -335,6 +343,13 @@ def encode_delay_for(delay_ns: int, due_ns: int, id: int, batch: bytes) -> bytes
     return _DELAY.pack(delay_ns) + encode_delay(due_ns, id, batch)
 
 
-def encode_keyed(idempotency_key: bytes, body: bytes, *, has_duration: bool) -> bytes:
-    """Adds ``idempotency_key`` to ``body``, which is from `encode_delay`, or with a duration `encode_delay_for`."""
-    return _KEYED.pack(idempotency_key, has_duration) + body
+def encode_keyed(idempotency_key: bytes, body: bytes, *, has_duration: bool, alias: bytes | None = None) -> bytes:
+    """Adds ``idempotency_key`` and ``alias`` to ``body``, which is from `encode_delay`, or with a duration
+    `encode_delay_for`.
+    """
+    flags = 0
+    if has_duration:
+        flags |= HAS_DURATION
+    if alias is not None:
+        flags |= HAS_ALIAS
+    return KEYED_DELAY_HEAD.pack(idempotency_key, flags) + (alias or b"") + body

@@ -13,8 +13,8 @@ from lanyinglog.format.conditions import Attempt, Refusal, RefusalReason
 class RefusedBatch(NamedTuple):
     """The command that records that a batch's conditions did not hold.
 
-    ``producer``, ``number``, ``sender`` and ``idempotency_key`` are the batch's, and ``topic`` is its first. For a
-    transaction, ``settles`` is that of its `transaction.Preconditions`.
+    ``producer``, ``number``, ``sender``, ``idempotency_key`` and ``alias`` are the batch's, and ``topic`` is its
+    first. For a transaction, ``settles`` is that of its `transaction.Preconditions`.
     """
 
     refusal: Refusal
@@ -25,12 +25,15 @@ class RefusedBatch(NamedTuple):
     attempt: Attempt | None = None
     settles: Sequence[tuple[str, int, int]] = ()
     idempotency_key: bytes | None = None
+    alias: bytes | None = None
 
     def encode(self) -> bytes:
         reason, position, seq = self.refusal
         batch = [self.producer, self.number, self.sender, self.topic]
         fields: list[object] = [[int(reason), position, seq, *batch], list(self.attempt or ()), list(self.settles)]
-        if self.idempotency_key is not None:
+        if self.alias is not None:
+            fields += self.idempotency_key or b"", self.alias
+        elif self.idempotency_key is not None:
             fields.append(self.idempotency_key)
         return codec.pack(fields)
 
@@ -45,7 +48,10 @@ class RefusedBatch(NamedTuple):
                 raise ValueError("its position or its producer is out of range")
             named = Attempt(*_typed(attempt, bytes, int)) if attempt else None
             settles = [_typed(settled, str, int, int) for settled in settles]
-            if optional:
+            if len(optional) == 2:
+                key, alias = _typed(optional, bytes, bytes)
+                optional = [key or None, alias]
+            elif optional:
                 _typed(optional, bytes)
             return cls(refusal, producer, number, sender, topic, named, settles, *optional)
         except (ProtocolError, TypeError, ValueError) as error:

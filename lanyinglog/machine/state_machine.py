@@ -26,8 +26,15 @@ import msgspec
 
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, TooManyTopics, UnsupportedVersion
 from lanyinglog.format import codec
-from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, SkimmedBatch, SkimmedRun, owner_of, sender_of
-from lanyinglog.format.levels import AUDIT_SINCE, OWNERS_SINCE, TABLES_SINCE, TOPICS_GO_SINCE, UNLIMITED_TOPICS_SINCE
+from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of, sender_of
+from lanyinglog.format.levels import (
+    ALIASES_SINCE,
+    AUDIT_SINCE,
+    OWNERS_SINCE,
+    TABLES_SINCE,
+    TOPICS_GO_SINCE,
+    UNLIMITED_TOPICS_SINCE,
+)
 from lanyinglog.format.results import Stored
 from lanyinglog.format.topics import TABLE_PREFIX
 from lanyinglog.machine import legacy_topic_table
@@ -37,8 +44,10 @@ from lanyinglog.machine.commands import (
     KIND_REFUSAL,
     KIND_TRANSACTION,
     SINCE,
+    key_and_alias,
     parse_entry,
 )
+from lanyinglog.machine.idempotency_keys import kept_of
 from lanyinglog.machine.parts import COMMANDS, COMMANDS_WITH_BATCH, PARTS, PRODUCERS_PART, StateParts
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purged
@@ -155,14 +164,24 @@ class StateMachine(StateParts):
             result = self._apply_transaction(index, body, batch, timestamp, runs)
         elif kind != KIND_KEYED_BATCH:
             result = self._apply_batch(index, batch, timestamp, runs, sender)
-        elif len(body) == IDEMPOTENCY_KEY_BYTES and SINCE[kind] <= self.level:
-            result = self._apply_batch(index, batch, timestamp, runs, sender, body)
         else:
-            result = BadBatch(f"malformed command of kind {kind}")
+            result = self._apply_keyed_batch(index, body, batch, timestamp, runs, sender)
         if changes and isinstance(result, Stored) and not result.duplicate:
             # A retry must not change the rows again, because later batches may have changed them since.
             self.change_tables(changes, result, owner_of(entry, batch_runs))
         return result
+
+    def _apply_keyed_batch(
+        self, index: int, body: bytes, batch: SkimmedBatch, timestamp: int, runs: list[RunLocation], sender: str
+    ) -> Result:
+        idempotency_key, alias = key_and_alias(body)
+        if alias is None:
+            is_valid = idempotency_key is not None and self.level >= SINCE[KIND_KEYED_BATCH]
+        else:
+            is_valid = self.level >= ALIASES_SINCE
+        if not is_valid:
+            return BadBatch(f"malformed command of kind {KIND_KEYED_BATCH}")
+        return self._apply_batch(index, batch, timestamp, runs, sender, idempotency_key, alias)
 
     def _apply_batch(
         self,
@@ -172,14 +191,11 @@ class StateMachine(StateParts):
         runs: list[RunLocation],
         sender: str,
         idempotency_key: bytes | None = None,
+        alias: bytes | None = None,
     ) -> Result:
         """Stores a batch if it is the next of its producer. A retry gets the result of the first attempt (P4)."""
         id, number, batch_runs = batch
-        producer = self.producers.key_of(id, sender, is_first=number == 1)
-        verdict = self.producers.verdict(producer, number)
-        # The producer's row comes first, so that an exact retry gets its ack, and only other content is refused.
-        if verdict is None and idempotency_key is not None:
-            verdict = self.producers.key_verdict(idempotency_key, sender)
+        producer, verdict = self.producers.look_up(id, number, sender, idempotency_key, alias)
         if verdict is not None:
             return verdict
         if self.logs.is_active:
@@ -189,7 +205,7 @@ class StateMachine(StateParts):
         if not self._has_capacity_for(batch_runs):
             return TooManyTopics(f"batch {number} would create a topic, but the topic limit is reached")
         ack = self.store(index, batch_runs, timestamp, runs)
-        self.producers.accept(producer, number, ack, self.level, sender, idempotency_key)
+        self.producers.accept(producer, number, ack, self.level, *kept_of(id, sender, idempotency_key, alias))
         return ack
 
     def _apply_transaction(
@@ -240,10 +256,9 @@ class StateMachine(StateParts):
         if refused.settles:
             earlier: Result | None = self.groups.verdict(refused.settles)
         else:
-            producer = self.producers.key_of(refused.producer, refused.sender, is_first=refused.number == 1)
-            earlier = self.producers.verdict(producer, refused.number)
-        if earlier is None:
-            earlier = self.producers.key_verdict(refused.idempotency_key, refused.sender)
+            _, earlier = self.producers.look_up(
+                refused.producer, refused.number, refused.sender, refused.idempotency_key, refused.alias
+            )
         if earlier is None and refused.attempt is not None:
             earlier = self.producers.refusal_of(refused.attempt, refused.sender)
         if earlier is None and self.logs.is_active:

@@ -127,7 +127,7 @@ class RemoteProposer:
         """Queues a batch. Raises `Busy` if the queue is full. `forward_queue` lists the ticket's outcomes."""
         self._check_open()
         ticket = Ticket(math.inf, self._callbacks)
-        publish = Publish(batch.encoded, self._reader.name, batch.idempotency_key)
+        publish = Publish(batch.encoded, self._reader.name, batch.idempotency_key, batch.alias)
         if (batch.conditions and batch.owner) or batch.producer in self._conditional.producers:
             self._submit_in_share(publish, batch, ticket)
         else:

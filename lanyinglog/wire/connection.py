@@ -184,7 +184,7 @@ class Connection:
         if frame.header is not last_header:
             publish = from_frame(frame)
             assert isinstance(publish, Publish)
-            if publish.idempotency_key is None:  # the fast paths know only the log
+            if publish.idempotency_key is None and publish.alias is None:  # the fast paths know only the log
                 self._last_publish = frame.header, publish.log
             return publish
         return Publish(frame.body, log)

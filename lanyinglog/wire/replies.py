@@ -125,7 +125,8 @@ class Welcome(WireMessage, frozen=True):
 class Acked(WireMessage, frozen=True):
     """The batch of this request is committed (P1). `lanyinglog.format.results.Stored` explains the fields.
 
-    For a duplicate so old that the log has forgotten its original result, all numbers are 0.
+    For a duplicate so old that the log has forgotten its original result, all numbers are 0. The reply to a `Delay`
+    also has the ``delayed_id`` under which the batch is stored.
     """
 
     KIND, NAME = 66, "acked"
@@ -134,11 +135,19 @@ class Acked(WireMessage, frozen=True):
         "count": Value(int, high=MESSAGES_MAX),
         "timestamp": COUNT,
         "duplicate": Value(bool),
+        "delayed_id": Value(int, 1, or_null=True),
     }
     first_seq: int
     count: int
     timestamp: int
     duplicate: bool = False
+    delayed_id: int | None = None
+
+    def header(self) -> dict[str, Any]:
+        header = super().header()
+        if self.delayed_id is None:
+            del header["delayed_id"]
+        return header
 
     @classmethod
     def of(cls, ack: Stored) -> Self:

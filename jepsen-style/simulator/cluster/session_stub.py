@@ -132,7 +132,7 @@ class SessionServerStub:
             welcome = Welcome(1, self._node.name, cluster, core.hooks.leader_hint(), LIMITS, lineage=session.eras)
             session.connection.to_client((request, welcome))
         elif isinstance(message, Publish):
-            batch = parse_batch(message.batch, idempotency_key=message.idempotency_key)
+            batch = parse_batch(message.batch, idempotency_key=message.idempotency_key, alias=message.alias)
             core.hooks.wants_read = self._condition_reads.wake
             # Two of three producers are users.
             is_user = self._node.env.plan.tables and (user := sum(batch.producer) % 3)

@@ -144,7 +144,7 @@ def _is_refusal(result: object) -> bool:
 # ---------------------------------------------------------------------------------------------------------- increments
 @defect("a sum builds on the retry of a stored increment, which is thus added twice", caught_by=["sums are exact"])
 def stock_adds_twice() -> Sequence[Change]:
-    return [(Producers, "surely_accepts", lambda self, id, sender, number, idempotency_key=None: True)]
+    return [(Producers, "surely_accepts", lambda self, id, sender, number, idempotency_key=None, alias=None: True)]
 
 
 @defect("a sum does not wait for the pending writes to its row", caught_by=["sums are exact"])

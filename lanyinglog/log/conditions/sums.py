@@ -31,7 +31,7 @@ from lanyinglog.format.conditions import Refusal, RefusalReason
 from lanyinglog.format.increments import HEADER_BYTES_MAX, NUMBERS, Increment, number_in
 from lanyinglog.format.tables import changes_in, split_run, table_of
 from lanyinglog.log.applier import Applier
-from lanyinglog.log.conditions.pending_writes import PendingWrites
+from lanyinglog.log.conditions.pending_writes import PendingWrites, ids_of
 from lanyinglog.log.tables.applied import GetQuery
 
 RowName = tuple[str, bytes]
@@ -98,11 +98,11 @@ class RoundSums:
         command that takes the number of ``batch``, before that joins the pending writes.
         """
         machine, earlier = self._applier.machine, self._certain[batch.producer, batch.sender]
-        key = batch.idempotency_key
+        key, alias = batch.idempotency_key, batch.alias
         if (
             self._pending.count((batch.producer,)) == earlier
-            and not self._pending.count((key,))
-            and machine.producers.surely_accepts(batch.producer, batch.sender, batch.number - earlier, key)
+            and not any(map(self._pending.count, ids_of(key, alias)))
+            and machine.producers.surely_accepts(batch.producer, batch.sender, batch.number - earlier, key, alias)
             and not (machine.logs.is_active and machine.logs.refusal([run.topic for run in batch.runs]))
         ):
             self._certain[batch.producer, batch.sender] += 1
