@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Sequence
 from datetime import datetime
 from hashlib import sha256
 from typing import NamedTuple
@@ -14,6 +13,7 @@ from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.client.producer.ids import key_id
+from lanyinglog.client.producer.standalone import KeyedContent, RepeatableRuns, own_and_alias
 from lanyinglog.client.requests import calls, operations
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, KeyReused
@@ -74,39 +74,48 @@ class When(NamedTuple):
 
 async def schedule(
     servers: Servers,
-    runs: Sequence[tuple[bytes, bytes]],
+    encoded: RepeatableRuns,
     when: When,
     *,
     id: int,
     name: str | None,
-    identity: Sequence[tuple[bytes, bytes]],
     owner: str = "",
     timeout: float,
 ) -> Later:
-    """Stores a delayed batch. With a ``name``, its producer and id depend only on that, ``when`` and ``identity``.
+    """Stores a delayed batch. With a ``name``, its producer and id depend only on that, ``when`` and its identity.
 
     Raises `KeyReused` if the name has another batch, or if this one was cancelled.
     """
     producer = secrets.token_bytes(16)
-    idempotency_key = None
+    idempotency_key = alias = alias_id = None
     if name is not None:
         if not isinstance(name, str) or not name:
             raise BadRequest(f"name must be a unique string like 'reminder-7', not {name!r:.99}")
-        due = delay = None
-        if identity:
-            due, delay = when
-        about = sha256(f"delayed {due} {delay} {name}".encode()).digest()
-        digest = sha256(about + encode_identity(identity)).digest()
-        producer, id = digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
-        idempotency_key = key_id(name)
-    batch = encode_batch(producer, 1, runs, owner=owner)
-    request = Delay(id, batch, when.due, when.delay, servers.log, idempotency_key)
+        own, other = own_and_alias(name, encoded)
+        producer, id = _producer_and_id(own, when)
+        idempotency_key = key_id(own.name)
+        if other is not None:
+            alias_producer, alias_id = _producer_and_id(other, when)
+            alias = alias_producer + key_id(other.name)
+    batch = encode_batch(producer, 1, encoded.runs, owner=owner)
+    request = Delay(id, batch, when.due, when.delay, servers.log, idempotency_key, alias, alias_id)
     acked = await calls.store(servers, request, timeout=timeout)
     if acked.duplicate and name is not None:
         if not acked.first_seq:
-            raise KeyReused("the delayed message with this idempotency key was cancelled, or has ended long ago")
+            raise KeyReused(
+                "a delayed message with this idempotency key is already stored, but was cancelled or has ended long ago"
+            )
         warn("nothing is scheduled, because this delayed message was published already: give a new one a new key")
-    return in_log(Later, servers.log)(id, acked.timestamp)
+    return in_log(Later, servers.log)(acked.delayed_id or id, acked.timestamp)
+
+
+def _producer_and_id(content: KeyedContent, when: When) -> tuple[bytes, int]:
+    due = delay = None
+    if content.identity:
+        due, delay = when
+    about = sha256(f"delayed {due} {delay} {content.name}".encode()).digest()
+    digest = sha256(about + encode_identity(content.identity)).digest()
+    return digest[:16], int.from_bytes(digest[16:]) % SEQ_MAX + 1
 
 
 def id_of(later: Later | DelayedMessage | str) -> str:

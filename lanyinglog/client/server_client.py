@@ -13,7 +13,7 @@ from lanyinglog.client.delayed import When, schedule
 from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.producer.acks import Later
 from lanyinglog.client.producer.batching import BatchItem
-from lanyinglog.client.producer.standalone import StandaloneBatch, batch_once, repeatable_runs
+from lanyinglog.client.producer.standalone import StandaloneBatch, repeatable_runs
 from lanyinglog.client.requests import calls
 from lanyinglog.format.results import Stored
 from lanyinglog.format.routes import Routes
@@ -34,18 +34,9 @@ class ServerClient(Client):
         """
         return await self._newest_in(log, timeout)
 
-    async def store_for(
-        self,
-        owner: str,
-        name: str,
-        messages: Sequence[BatchItem],
-        *,
-        identified_by: Sequence[BatchItem],
-        timeout: float,
-    ) -> Stored:
-        """Publishes a batch idempotently, as `publish_once` does, on behalf of the user ``owner``."""
-        batch = batch_once(name, messages, identified_by=identified_by, owner=owner)
-        return await self._store_standalone(batch, timeout)
+    async def store_in(self, log: str, batch: StandaloneBatch, *, timeout: float) -> Stored:
+        """Stores ``batch`` in ``log``. Raises `WrongLog` if its topics are in another one."""
+        return await store_numbered(self, log, batch, timeout=timeout)
 
     async def schedule_for(
         self,
@@ -58,15 +49,13 @@ class ServerClient(Client):
         timeout: float,
     ) -> Later:
         """Schedules a batch, as `publish_batch_later` does, on behalf of the user ``owner``."""
-        runs, identity = repeatable_runs(messages, identified_by)
+        encoded = repeatable_runs(name, messages, identified_by)
         id = secrets.randbelow(SEQ_MAX) + 1  # consecutive ids would let users guess each other's
 
         async def schedule_in(servers: Servers) -> Later:
-            return await schedule(
-                servers, runs, when, id=id, name=name, identity=identity, owner=owner, timeout=timeout
-            )
+            return await schedule(servers, encoded, when, id=id, name=name, owner=owner, timeout=timeout)
 
-        return await self._in_log_of(runs, schedule_in, timeout)
+        return await self._in_log_of(encoded.runs, schedule_in, timeout)
 
     def servers_of(self, log: str) -> Servers:
         return self._logs.servers(log)

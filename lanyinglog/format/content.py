@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from lanyinglog.models.decoding import decode_model
 from lanyinglog.models.encoding import Model, is_model, to_builtins
+from lanyinglog.models.sets import map_sets
 
 CONTENT_TYPE = "content-type"
 TEXT, JSON = "text/plain; charset=utf-8", "application/json"
@@ -27,9 +28,49 @@ Parsed = TypeVar("Parsed")
 
 
 class JsonText(str):
-    """A payload that `serialized` has turned into JSON already."""
+    """A payload that `serialized` has turned into JSON already, with the ``source`` that it was made from."""
 
-    __slots__ = ()
+    source: object
+
+    def in_sorted_order(self) -> JsonText:
+        """The same JSON with sorted objects and sets, which is equal for equal values."""
+        return JsonText(_in_sorted_order(self, self.source))
+
+
+class JsonBytes(bytes):
+    """Encoded JSON in a message that is built before it is published, with the ``source`` that it was made from."""
+
+    source: object
+
+    @classmethod
+    def of(cls, encoded: bytes, source: object) -> JsonBytes:
+        payload = cls(encoded)
+        payload.source = source
+        return payload
+
+    def in_sorted_order(self) -> bytes:
+        """The same JSON with sorted objects and sets, which is equal for equal values."""
+        return _in_sorted_order(self.decode(), self.source).encode()
+
+    def __reduce__(self) -> tuple[type[bytes], tuple[bytes]]:
+        return bytes, (bytes(self),)  # not every source can be pickled
+
+
+def _in_sorted_order(text: str, source: object) -> str:
+    return _SORTING_ENCODER.encode(map_sets(source, json.loads(text), _sorted_items))
+
+
+def _sorted_items(items: list[Any]) -> list[Any]:
+    return sorted(items, key=_SORTING_ENCODER.encode)
+
+
+def with_source(encoded: bytes, value: Payload) -> bytes:
+    """``encoded``, which `encode_payload` has made of ``value``, as `JsonBytes` if ``value`` was written as JSON."""
+    if type(value) is JsonText:
+        return JsonBytes.of(encoded, value.source)
+    if isinstance(value, (bytes, str, bytearray, memoryview)):
+        return encoded
+    return JsonBytes.of(encoded, value)
 
 
 def serialized(value: Payload, noun: str = "payload") -> Payload:
@@ -41,9 +82,11 @@ def serialized(value: Payload, noun: str = "payload") -> Payload:
     if not isinstance(value, (dict, list, Mapping)) and not is_model(value):
         return value  # a buffer, or a mistake that `encode_payload` reports
     try:
-        return JsonText(_text_of(value))
+        text = JsonText(_text_of(value))
     except (TypeError, ValueError, RecursionError) as error:
         raise TypeError(f"{noun} can't be encoded as JSON: {error}") from None
+    text.source = value
+    return text
 
 
 def encode_payload(value: Payload, headers: Headers | None, noun: str = "payload") -> tuple[bytes, Headers | None]:
@@ -110,6 +153,7 @@ def ordinary_text(value: object) -> str:
 
 
 JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_json_value)
+_SORTING_ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True)
 
 
 def encode_message_key(key: MessageKey) -> bytes:

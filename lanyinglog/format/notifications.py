@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Any, Literal, Self
 
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.content import JSON_ENCODER, ordinary_text
+from lanyinglog.format.content import JSON_ENCODER, JsonBytes, ordinary_text
 from lanyinglog.format.names import checked_name
 from lanyinglog.format.topics import topic_token
 from lanyinglog.text.values import Duration, seconds
@@ -250,7 +250,11 @@ class Notification:
     def message_for(self, user: str) -> tuple[str, bytes, bytes]:
         """The topic, payload and key of the message that sends it to ``user``."""
         key = user_key(user)
-        return NOTIFY_TOPIC, compact_json({"user": user, **self.to_message_json()}), key.encode()
+        fields = {"user": user, **self.to_message_json()}
+        payload = compact_json(fields)
+        if self.data or self.args or self.overrides:  # only these have an order that the program chooses
+            payload = JsonBytes.of(payload, fields)
+        return NOTIFY_TOPIC, payload, key.encode()
 
 
 FIELDS = tuple(field.name for field in fields(Notification))

@@ -33,7 +33,7 @@ from lanyinglog.format.batch import (
     pack_headers,
 )
 from lanyinglog.format.compression import CODEC_NONE
-from lanyinglog.format.content import Parsed, Payload, as_json, as_text, encode_payload
+from lanyinglog.format.content import Parsed, Payload, as_json, as_text, encode_payload, with_source
 from lanyinglog.format.results import Item, Page
 from lanyinglog.format.topics import TABLE_PREFIX, covers
 
@@ -216,16 +216,16 @@ def encode_prefix(prefix: str) -> bytes:
 # ------------------------------------------------------------------------------------------------------------- changes
 def put(table: str, key: str, value: Payload, headers: Mapping[str, str] | None = None) -> Change:
     """The message that sets a row. Raises `BadRequest`, `BadBatch` or `TypeError`."""
-    value, headers = encode_payload(value, headers, "a row's value")
-    if not value:
+    encoded, headers = encode_payload(value, headers, "a row's value")
+    if not encoded:
         raise BadRequest("a row's value can't be empty, because an empty message deletes the row: delete it instead")
     if headers and not isinstance(headers, Mapping):
         raise TypeError(f"headers must be a dict of text, like {{'unit': 'C'}}, not {headers!r:.99}")
-    size = len(value)
+    size = len(encoded)
     if headers:
         size += len(pack_headers(headers))
     _check_size(size)
-    return Change(table_topic(table), value, encode_key(key), headers)
+    return Change(table_topic(table), with_source(encoded, value), encode_key(key), headers)
 
 
 def delete(table: str, key: str) -> Change:

@@ -217,6 +217,10 @@ const cases = {
     const identifiedBy = [[name, "x"]]
     assert.equal(await isDuplicate("c", { trace: "1" }, { identifiedBy }), false)
     assert.equal(await isDuplicate("c", { trace: "2" }, { identifiedBy }), true)
+    const order = (value) => client.publishOnce("d", [[name, value]])
+    await order({ to: { zip: 1, city: "Bonn" }, items: [1, 2] })
+    assert.equal((await order({ items: [1, 2], to: { city: "Bonn", zip: 1 } }))[0].duplicate, true)
+    await assert.rejects(order({ items: [2, 1], to: { city: "Bonn", zip: 1 } }), { code: "key_reused" })
   },
 
   async topics() {

@@ -12,6 +12,7 @@ from typing import Any
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.content import serialized
 from lanyinglog.models.encoding import is_model, to_builtins
+from lanyinglog.models.sets import SetItems, map_sets
 from lanyinglog.text.values import is_data_frame
 
 _PLAIN = frozenset({bytes, str, int, float, bool, type(None)})
@@ -53,7 +54,7 @@ def _without_models(value: object) -> object:
     if type(value) is list or type(value) is tuple:
         return type(value)(map(_without_models, value))
     if is_model(value):
-        return to_builtins(value)
+        return map_sets(value, to_builtins(value), SetItems)  # an idempotency key ignores their order
     return value
 
 
@@ -76,6 +77,6 @@ def _read_messages(argument: Any) -> object:
 
 
 def _read_message(message: Any) -> object:
-    if not isinstance(message, (tuple, list)) or len(message) < 2 or type(message[1]) in _PLAIN:
+    if not isinstance(message, (tuple, list)) or len(message) < 2 or isinstance(message[1], (bytes, str)):
         return message
     return message[0], serialized(message[1]), *message[2:]

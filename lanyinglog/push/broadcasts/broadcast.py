@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.format.content import JsonBytes
 from lanyinglog.format.notifications import FIELDS, TTL_S, Notification, compact_json, notification_id
 from lanyinglog.push.audiences import ALL, check_audience
 from lanyinglog.push.names import BROADCASTS_TOPIC, broadcast_key, cancel_key
@@ -188,7 +189,8 @@ def _own_fields(variant: object) -> dict[str, Any]:
 
 
 def broadcaster_message(type: str, **fields: object) -> PushMessage:
-    return PushMessage(BROADCASTS_TOPIC, compact_json({"type": type, **fields}))
+    message = {"type": type, **fields}
+    return PushMessage(BROADCASTS_TOPIC, JsonBytes.of(compact_json(message), message))
 
 
 def progress_key(id: str) -> str:

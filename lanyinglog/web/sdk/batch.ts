@@ -70,6 +70,8 @@ export interface Draft {
   headers: Uint8Array | null
   /** The headers that are stored if the batch has no room for the content type of text. */
   untyped?: Uint8Array | null
+  /** Whether the payload is an object or an array that the client has encoded. */
+  isJson?: boolean
   /** An upper bound on its encoded size. */
   bytes: number
 }
@@ -94,7 +96,7 @@ export function draftOf(topic: string, payload: Payload, options: MessageOptions
   const { key, headers } = checkOptions(options, "key headers")
   const isJson = Array.isArray(payload) || isRecord(payload)
   const content = bytesOf(isJson ? toJson(payload) : payload)
-  const draft = { topic, payload: content, key: key == null ? null : bytesOf(key), headers: null } as Draft
+  const draft = { topic, payload: content, key: key == null ? null : bytesOf(key), headers: null, isJson } as Draft
   const texts = Object.entries(checkHeaders(headers)).flat()
   // Encoding replaces a lone surrogate, which could make two header names equal and the run undecodable.
   if (
