@@ -38,10 +38,10 @@ class Callers:
 
     async def send(self, line="POST /v1/topics/{}", *, is_keyed=False):
         """Sends a request on each connection, with its topic in ``line``. All are ready before the port reads any."""
-        headers = []
-        if is_keyed:
-            headers.append(f"Idempotency-Key: {line}")
         for stream, topic, token in zip(self.streams, TOPICS, self._tokens, strict=True):
+            headers = []
+            if is_keyed:
+                headers.append(f"Idempotency-Key: {topic} {line}")
             if line.startswith(("GET", "DELETE")):
                 body = b""
             else:

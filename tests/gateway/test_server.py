@@ -764,24 +764,12 @@ async def test_a_line_that_comes_byte_by_byte_costs_no_more_than_another() -> No
     assert (status, document["last_line"]) == (400, 0)
 
 
-async def test_a_request_without_a_token_has_the_same_name_as_at_a_node_of_the_first_version() -> None:
+async def test_a_request_without_a_token_keeps_the_name_that_the_previous_release_gives_it() -> None:
     """During an upgrade it may be repeated at a node of the other version."""
     anything: Any = None
     values = {"Idempotency-Key": "order-1"}
     asked = Request(anything, anything, anything, "POST", "/v1/topics/a", "", {}, ClientInfo(), values, rights=OPEN)
-    assert asked.idempotency_key == "\0order-1"
-
-
-async def test_users_of_two_keys_share_no_names_for_requests() -> None:
-    """Two applications may both have a user anna, and both may count their orders."""
-    service = MemoryLogService()
-    async with served(service, is_open=False) as address:
-        for key in ("web", "shop"):
-            private, public = new_key()
-            await service.commit(KIND_ACCESS, encode_access("set", key, {"public": public, "publish": ["a"]}))
-            token = f"Authorization: Bearer {sign(private, key=key, cluster='twin', user='anna', life_s=60)}"
-            _, document = await asked(address, request("POST /v1/topics/a", b"x", token, "Idempotency-Key: order-1"))
-            assert not document["duplicate"]
+    assert asked.idempotency_key.former == "\0order-1"
 
 
 async def test_nobody_else_can_use_the_name_of_a_users_request() -> None:

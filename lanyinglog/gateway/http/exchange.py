@@ -14,8 +14,6 @@ from typing import NamedTuple
 
 import h11
 
-from lanyinglog.gateway.http.headers import ALIASES
-
 HEAD_BYTES_MAX = 16 << 10
 PLAIN_BODY_BYTES_MAX = 32 << 10
 HOST = re.compile(r"(?:\[[0-9A-Za-z:.%_~-]+\]|[0-9A-Za-z._~%!$&'()*+,;=-]*)(?::[0-9]*)?")
@@ -42,8 +40,6 @@ def parse_plain(data: bytes) -> tuple[Head, int, int] | None:
         name, _, value = line.partition(": ")
         headers[name.lower()] = value
     if len(headers) < len(lines) or "transfer-encoding" in headers or "expect" in headers:
-        return None
-    if not ALIASES.keys().isdisjoint(headers):
         return None
     if "host" not in headers or not HOST.fullmatch(headers["host"]):
         return None

@@ -6,11 +6,10 @@ import re
 from collections.abc import Iterable, Sequence
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.gateway.http import idempotency_key
 
 _SINGLE = ("authorization", "idempotency-key", "last-event-id", "origin")
 """Headers that are not lists. Conflicting values are rejected, because a proxy may have picked the other one."""
-ALIASES = {"x-idempotency-key": "idempotency-key"}
-"""Other names that clients use for a header."""
 _WEIGHT = re.compile(r";\s*q=([01](?:\.[0-9]*)?|\.[0-9]+)\s*(?:;|$)")
 
 
@@ -21,9 +20,11 @@ def combined(lines: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
     headers: dict[str, str] = {}
     for raw_name, raw_value in lines:
         name, value = raw_name.decode("ascii"), raw_value.decode("latin-1")
-        name = ALIASES.get(name, name)
         if name not in headers or name == "content-type":  # of several types the last counts, as in browsers
             headers[name] = value
+        elif name == idempotency_key.OTHER_NAME:
+            if headers[name] != value:
+                headers[name] += f"\n{value}"  # no value has a line break. It is refused only where it counts.
         elif name not in _SINGLE:
             headers[name] += f", {value}"
         elif headers[name] != value:

@@ -52,7 +52,10 @@ _ADVICE: dict[type[LanyingError], str] = {
     AmbiguousLog: "to choose one log, add the query parameter log=NAME",
     WrongLog: "set the query parameter log to the log in hint, or omit it",
     UnknownLog: "POST /v1/do/logs lists the logs; the first is called main",
-    KeyReused: "give new content a new Idempotency-Key; if retries may differ, add the parameter identified_by=key",
+    KeyReused: (
+        "a retry is already stored, so do not send it again; if retries may differ, add the parameter identified_by=key"
+        " to each, also the first; only a new operation gets a new Idempotency-Key"
+    ),
     UnknownGroup: "POST /v1/do/groups lists the groups of all logs; a fetch with a filter creates one",
 }
 """Replaces advice that names a command, or a call of the Python client."""

@@ -14,6 +14,7 @@ from functools import cache
 from http import HTTPStatus
 
 from lanyinglog.errors import BadRequest
+from lanyinglog.gateway.http import idempotency_key
 from lanyinglog.gateway.http.responses import Refused, Response
 from lanyinglog.gateway.routing.parameters import Parameter, ParameterTable
 from lanyinglog.gateway.routing.request import TOKEN, Request
@@ -108,7 +109,10 @@ class RouteIndex:
                 continue
             if f"&{TOKEN.name}=" in f"&{request.query}" and TOKEN not in route.parameters:
                 raise BadRequest(f"this URL must not contain a token, because URLs end up in logs: {IN_HEADER}")
-            request.values = parameters.read(in_path, request.query, request.headers)
+            values = parameters.read(in_path, request.query, request.headers)
+            if idempotency_key.NAME in values:
+                values[idempotency_key.NAME] = idempotency_key.header_of(request.headers)
+            request.values = values
             return route
 
         methods = {route.method for route, _ in routes if route.match(path) is not None}

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from lanyinglog.client.producer.batching import BatchItem
+from lanyinglog.client.producer.ids import WebKey
 from lanyinglog.format.conditions import Requirement
 
 
@@ -18,7 +19,7 @@ class Once(NamedTuple):
     duplicate. The log refuses other messages under that key.
     """
 
-    name: str
+    name: WebKey
     identity: Sequence[BatchItem] | None = None
     """The messages that are hashed with ``name``. None stands for the write's own items. If it is empty, the name
     alone identifies a retry.
@@ -28,7 +29,7 @@ class Once(NamedTuple):
 class Numbered(NamedTuple):
     """Says that a write's caller is itself a producer, which keeps its ``name`` and numbers its batches."""
 
-    name: str
+    name: WebKey
     numbers: Mapping[str, int]
     """The batch's number by log, because the caller does not know which log has its topics. The default is 1."""
 

@@ -72,9 +72,10 @@ class _Submission:
     ``count`` messages and ``size`` bytes.
     """
 
-    def __init__(self, batch: bytes = b"", idempotency_key: bytes | None = None) -> None:
+    def __init__(self, batch: bytes = b"", idempotency_key: bytes | None = None, alias: bytes | None = None) -> None:
         self.batch = batch
         self.idempotency_key = idempotency_key
+        self.alias = alias
         self.calls: list[PublishCall] = []
         self.count = 0
         self.size = 0
@@ -134,7 +135,7 @@ class WriteRounds:
     async def store(self, publish: Publish, servers: Servers, timeout: float) -> Stored:
         """Stores a batch that has its own producer. Errors are those of `calls.store`."""
         round = self._join(servers, timeout)
-        submission = _Submission(publish.batch, publish.idempotency_key)
+        submission = _Submission(publish.batch, publish.idempotency_key, publish.alias)
         round.submissions.append(submission)
         await submission.ended.wait()
         return await _conclude(round, submission)
@@ -215,14 +216,16 @@ class WriteRounds:
             submission.settle(_SKIPPED)  # the client library connects, and knows slow links
             return
         round.lineage = conn.welcome.lineage
-        publish = Publish(self._encoded(submission, servers.log), servers.log, submission.idempotency_key)
+        batch = self._encoded(submission, servers.log)
+        publish = Publish(batch, servers.log, submission.idempotency_key, submission.alias)
         request = conn.submit(publish, partial(submission.on_reply, servers.log))
         requests.callback(conn.forget, request)
 
     def _propose(self, round: _WriteRound, submission: _Submission) -> None:
         """Gives the batch to the proposer of this process, which leads its log."""
         round.lineage = self._reader.lineage
-        parsed = parse_published(self._encoded(submission, round.servers.log), submission.idempotency_key)
+        batch = self._encoded(submission, round.servers.log)
+        parsed = parse_published(batch, submission.idempotency_key, submission.alias)
         check_messages(parsed)
         is_last = submission is round.submissions[-1]
         ticket = self._proposer.submit(parsed, received=trio.current_time(), more=not is_last)
@@ -266,7 +269,7 @@ async def _conclude(round: _WriteRound, submission: _Submission) -> Stored:
         ends_at = round.began + round.timeout
         if not submission.is_refused and trio.current_time() >= ends_at:
             raise OutcomeUnknown(f"no acknowledgement within {round.timeout:g} s: {servers.nodes.explain()}")
-        publish = Publish(submission.batch, servers.log, submission.idempotency_key)
+        publish = Publish(submission.batch, servers.log, submission.idempotency_key, submission.alias)
         try:
             ack = await calls.store(servers, publish, timeout=left_s(ends_at))
         except LanyingError as error:

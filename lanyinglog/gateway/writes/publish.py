@@ -35,6 +35,7 @@ from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.results import Stored
 from lanyinglog.format.tables import Change, RunChanges
 from lanyinglog.format.topics import TABLE_PREFIX, check_published
+from lanyinglog.gateway.http import idempotency_key
 from lanyinglog.gateway.http.responses import LINES, Refused, Response, as_json, problem
 from lanyinglog.gateway.routing.parameters import TOPIC_SCHEMA, Parameter, number, read_time, switch
 from lanyinglog.gateway.routing.request import Request, too_large
@@ -53,22 +54,15 @@ WAITING_BYTES_MAX = 1 << 20
 """Backpressure: a stream is not read further while this much is waiting to be published."""
 UNCONFIRMED_LINES_MAX = 250_000
 """Nor while so many lines follow one that is not stored yet, as when one of several logs is down."""
-NAME_MAX = 255
 
 TIMEOUT = number("timeout", "How long to retry, in seconds.", least=0.1, most=600, default=10)
 
 
-def _name(text: str) -> str:
-    if not 1 <= len(text) <= NAME_MAX:
-        raise BadRequest(f"an Idempotency-Key has 1 to {NAME_MAX} characters, not {len(text)}")
-    return text
-
-
 IDEMPOTENCY_KEY = Parameter(
-    "Idempotency-Key",
+    idempotency_key.NAME,
     "A unique id for the request. A retry with the same key and body stores nothing, and another body is refused.",
-    _name,
-    {"type": "string", "minLength": 1, "maxLength": NAME_MAX},
+    str,  # the router checks it, together with its other name
+    {"type": "string", "minLength": 1, "maxLength": idempotency_key.CHARS_MAX},
     "header",
 )
 IDENTIFIED_BY = switch("identified_by", "key", "With key, the Idempotency-Key alone tells a retry, whatever the body.")
@@ -290,9 +284,7 @@ async def _publish_lines(request: Request, began: float) -> Response:
         publisher = client.publisher(buffer_bytes=WAITING_BYTES_MAX, timeout=timeout, on_ack=lines.stored)
     else:
         lines = _Lines(request, client, trace={})  # the publisher adds it, because it must not identify a batch
-        publisher = IdempotentPublisher(
-            client, name, request.owner, timeout, trace, check=request.check_publish, on_ack=lines.stored
-        )
+        publisher = IdempotentPublisher(client, name, timeout, trace, check=request.check_publish, on_ack=lines.stored)
     try:
         async with publisher:
             try:

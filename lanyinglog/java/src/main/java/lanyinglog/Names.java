@@ -30,7 +30,7 @@ public final class Names {
         return inUrl(name);
     }
 
-    /** Keeps most of ASCII, so that a key means the same as when another program sends it. */
+    /** Percent-encodes an idempotency key for its header, which can have only ASCII. */
     static String inHeader(String key) {
         return escape(key, "!\"#$&'()*+,-./:;<=>?@[\\]^_`{|}~");
     }

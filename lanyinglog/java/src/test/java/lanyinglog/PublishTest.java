@@ -116,6 +116,15 @@ public class PublishTest extends Fixture {
     }
 
     @Test
+    public void aKeySaysThatItIsPercentEncoded() throws Exception {
+        CompletableFuture<Ack> call = client.publishOnce("订 1%", "t", "a");
+        ScriptedNode.Asked request = node.next().store(1);
+        assertEquals("%E8%AE%A2%201%25", request.header("Idempotency-Key"));
+        assertEquals("percent", request.header("Lanyinglog-Key-Encoding"));
+        assertEquals(1, call.get().seq());
+    }
+
+    @Test
     public void noCallIsRepeatedIfTheMergedRequestHasTheNumber() throws Exception {
         List<CompletableFuture<Ack>> calls = queue(of("a"), of("b"));
         String producer = node.next().end().header("Idempotency-Key");
