@@ -1,4 +1,4 @@
-"""The previous release is upgraded under traffic and rolled back whole. A second upgrade keeps a group's backlog."""
+"""The previous release is upgraded under traffic and rolled back whole. Each retried key is stored once."""
 
 from __future__ import annotations
 

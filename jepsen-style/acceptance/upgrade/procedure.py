@@ -21,6 +21,7 @@ from lanyinglog.net.address import WEB_PORT_OFFSET
 SHOP = Path(__file__).with_name("shop.py")
 SHOPS = ("old-at-nodes", "old-at-edge", "new-at-nodes")
 PAGE = "old-page"
+PAYMENTS = "payments"
 CLIENTS = (*SHOPS, PAGE)
 OTHERS = (EDGE, PUSHER, ARCHIVER)
 READY = {EDGE: "edge_ready", PUSHER: "pusher_started", ARCHIVER: "archive_started"}
@@ -51,6 +52,8 @@ def upgrade_and_roll_back(release: Release) -> dict[str, object]:
         _require_archived(site)
         if hold:
             _raise_level(site)
+        counts |= _close_clients(site, [PAYMENTS])
+        if hold:
             _require_release_refused(site)
         for name in site.processes:
             require("Traceback" not in (log := site.log_of(name)), f"{name}: {log.partition('Traceback')[2][:3_000]}")
@@ -80,6 +83,7 @@ def _begin(site: MixedInstallation) -> None:
         servers = _servers(site, [EDGE] if shop.endswith("edge") else NODES)
         site.spawn(site.old if shop.startswith("old") else TODAY, shop, SHOP, shop, servers, site.files)
     _open_page(site)
+    _start_payments(site)
     _require_progress(site)
 
 
@@ -91,6 +95,18 @@ def _open_page(site: MixedInstallation) -> None:
     program = ("node", "--experimental-websocket", "--no-warnings", Path(__file__).with_name("page.mjs"))
     edge = f"http://{HOSTS[EDGE]}:{site.port + WEB_PORT_OFFSET}"
     site.spawn_program(PAGE, *program, site.old / "lanyinglog/web/lanyinglog.js", edge, token, WAIT_S_MAX)
+
+
+def _start_payments(site: MixedInstallation) -> None:
+    """Starts the client that repeats idempotency keys at all web ports. It goes on until the level has risen."""
+    tokens = []
+    for name, options in {"till": "--backend", "wallet": "--no-backend"}.items():
+        key = site.directory / f"{name}.pem"
+        rights = "--publish payments --subscribe payments"
+        site.run(site.old, f"key add {name} {options} {rights} --file {key} --timeout 60")
+        tokens.append(site.execute(site.old, ["token", str(key), "anna"]).stdout.decode().strip())
+    servers = ",".join(f"{host}:{site.port + WEB_PORT_OFFSET}" for host in HOSTS.values())
+    site.spawn(TODAY, PAYMENTS, Path(__file__).with_name("payments.py"), servers, *tokens)
 
 
 def _upgrade(site: MixedInstallation, hold: dict[str, str]) -> None:
@@ -106,7 +122,9 @@ def _upgrade(site: MixedInstallation, hold: dict[str, str]) -> None:
     _require_named(site, is_upgraded=True)
 
 
-def _replace(site: MixedInstallation, source: Path, name: str, **variables: str) -> None:
+def _replace(
+    site: MixedInstallation, source: Path, name: str, clients: Sequence[str] = (*CLIENTS, PAYMENTS), **variables: str
+) -> None:
     site.stop(name)
     earlier = len(site.log_of(name))
     site.start(source, name, **variables)
@@ -114,26 +132,26 @@ def _replace(site: MixedInstallation, source: Path, name: str, **variables: str)
         site.run(TODAY, "status --wait 60")
     else:
         wait_until(lambda: READY[name] not in (log := site.log_of(name)[earlier:]) and f"{name} is not ready: {log}")
-    _require_progress(site)
+    _require_progress(site, clients)
 
 
-def _require_progress(site: MixedInstallation) -> None:
-    for client in CLIENTS:
+def _require_progress(site: MixedInstallation, clients: Sequence[str] = (*CLIENTS, PAYMENTS)) -> None:
+    for client in clients:
         with suppress(BrokenPipeError):
             site.processes[client].stdin.write(b"\n")
-    _read_counts(site)
+    _read_counts(site, clients)
 
 
-def _close_clients(site: MixedInstallation) -> dict[str, int]:
-    for client in CLIENTS:
+def _close_clients(site: MixedInstallation, clients: Sequence[str] = CLIENTS) -> dict[str, int]:
+    for client in clients:
         site.processes[client].stdin.close()
-    return _read_counts(site)
+    return _read_counts(site, clients)
 
 
-def _read_counts(site: MixedInstallation) -> dict[str, int]:
+def _read_counts(site: MixedInstallation, clients: Sequence[str]) -> dict[str, int]:
     """Waits for the answer of each client, which is the number of its orders or messages."""
     counts = {}
-    for client in CLIENTS:
+    for client in clients:
         line = site.processes[client].stdout.readline()
         require(bool(line), f"the client {client} has failed: {site.log_of(client)[-3_000:]}")
         counts[client] = int(line)
@@ -185,6 +203,8 @@ def _raise_level(site: MixedInstallation) -> None:
         site.start(TODAY, name)
         site.run(TODAY, "status --wait 60")
     wait_until(lambda: _levels(site) != {FeatureLevel.KNOWN} and "the level does not rise")
+    _require_progress(site, [PAYMENTS])  # the edge still runs the release
+    _replace(site, TODAY, EDGE, [PAYMENTS])
 
 
 def _servers(site: MixedInstallation, names: Sequence[str]) -> str:
