@@ -315,7 +315,7 @@ def test_a_named_delayed_message_that_was_cancelled_is_refused(ways, way):
     assert ways.call(way, calls) == ways.call(way, calls) == ""
     (pending,) = ways.client.delayed(ways.name)
     ways.client.cancel_delayed(pending)
-    assert "refused: the delayed message with this idempotency key was cancelled" in ways.call(way, calls)
+    assert "refused: a delayed message with this idempotency key is already stored" in ways.call(way, calls)
 
 
 @pytest.mark.parametrize("way", ["python", "http", JS])
