@@ -40,11 +40,15 @@ class Book(msgspec.Struct):
     """The state after the order ``seq``. It depends on nothing but the orders, so a replay gives the same book."""
 
     seq: int = 0
+    first_seq: int = 1
+    """The seq of the market's first order."""
     orders: int = 0
     resting: list[Order] = []
 
     def match(self, message: lanyinglog.Message | lanyinglog.Job) -> tuple[str, list[dict]]:
         """Enters an order, and returns its status and its fills. A bad order is declined, and raises nothing."""
+        if not self.orders:
+            self.first_seq = message.seq
         self.seq = message.seq
         self.orders += 1
         try:
@@ -76,15 +80,27 @@ class Book(msgspec.Struct):
 
 
 # ---------------------------------------------------------------------------------------------------------- the service
-async def book_before(client: lanyinglog.Client, market: str, seq: int) -> Book:
-    """Rebuilds the book from the snapshot and the orders that follow it."""
-    row = await client.table(market).get("snapshot")
-    book = msgspec.json.decode(row.value, type=Book) if row else Book()
-    if book.seq >= seq:  # as after a seek back
-        book = Book()
-    async with client.subscribe(f"{market}.orders", start=book.seq + 1, until=seq - 1) as orders:
-        async for order in orders:
-            book.match(order)
+async def book_before(client: lanyinglog.Client, market: str, job: lanyinglog.Job) -> Book:
+    """Rebuilds the book from the snapshot and the orders that follow it.
+
+    The replay starts at the first order that it needs, because retention may have removed what comes before that.
+    """
+    snapshot = await client.table(market).get("snapshot")
+    replay_from = await client.table(market).get("replay-from")
+    if snapshot is None and replay_from is None and job.previous_seq is None:  # a new market
+        return Book()
+    book = msgspec.json.decode(snapshot.value, type=Book) if snapshot else Book()
+    if book.seq == job.previous_seq:
+        return book
+    start = book.seq + 1
+    if book.seq >= job.seq:  # as after a seek back
+        book, start = Book(), book.first_seq
+    elif replay_from is not None:
+        start = max(start, int(replay_from.text))
+    if start < job.seq:
+        async with client.subscribe(f"{market}.orders", start=start, until=job.seq - 1) as orders:
+            async for order in orders:
+                book.match(order)
     return book
 
 
@@ -95,12 +111,14 @@ async def run_matcher(client: lanyinglog.Client, market: str, name: str) -> None
         async for job in jobs:
             async with jobs.transaction(job) as result:
                 if job.previous_seq != book.seq:
-                    book = await book_before(client, market, job.seq)
+                    book = await book_before(client, market, job)
                 status, fills = book.match(job)
                 result.publish(f"{market}.results", {"order": job.seq, "status": status, "matcher": name})
                 for fill in fills:
                     result.publish(f"{market}.fills", {"order": job.seq, **fill})
                     result.notify(fill["buyer"], f"You have bought {fill['lots']} lots")
+                if book.orders % SNAPSHOT_EVERY == 1:  # the first order that the snapshot lacks
+                    result.put(market, "replay-from", str(job.seq))
                 if book.orders % SNAPSHOT_EVERY == 0:
                     result.put(market, "snapshot", msgspec.json.encode(book))
 

@@ -120,6 +120,38 @@ async def test_the_matcher_has_the_fills_of_a_replay(matcher, node_port, monkeyp
     assert len(stored) > 10
 
 
+@pytest.mark.trio
+@pytest.mark.parametrize(("trimmed", "kept"), [(0, 0), (0, 4), (10, 0), (10, 4)], ids=str)
+async def test_the_matcher_starts_on_a_log_that_has_only_the_orders_since_its_snapshot(
+    matcher, node_port, monkeypatch, trimmed, kept
+):
+    async def match(count):
+        """Has a new matcher decide ``count`` orders, of which each rests in the book."""
+        async with client.subscribe("m.results", start="new") as results, anyio.create_task_group() as tasks:
+            tasks.start_soon(matcher.run_matcher, client, "m", "one")
+            for _ in range(count):
+                await client.publish("m.orders", order("ada", "sell", 1, 10))
+                await anext(results)
+            tasks.cancel_scope.cancel()
+
+    monkeypatch.setattr(matcher, "SNAPSHOT_EVERY", 10)
+    with anyio.fail_after(WAIT_S):
+        async with lanyinglog.connect(f"127.0.0.1:{node_port}") as client:
+            if trimmed:
+                await match(trimmed)
+                await client.ask("group_set", group="m", hold=False)  # its idle position would hold retention for 10 s
+            click = await client.publish("clicks", "x")
+            await client.set_retention(messages=100)
+            while (await client.log_info())["first_seq"] <= click.seq:
+                await client.publish_many("clicks", ["x"] * 50)
+            await client.set_retention(messages=1_000_000)
+            if kept:
+                await match(kept)
+            await match(10 - kept)
+            book = msgspec.json.decode((await client.table("m").get("snapshot")).value, type=matcher.Book)
+    assert book.orders == len(book.resting) == trimmed + 10
+
+
 @needs("curl")
 @follows("record.md")
 def test_an_import_that_is_repeated_is_matched_once_and_old_orders_are_upcast(guide: Guide) -> None:
