@@ -41,6 +41,7 @@ from lanyinglog.format.levels import (
     MANY_GAPS_SINCE,
     MISSED_CLEARED_SINCE,
     OWNERS_SINCE,
+    REORDERED_SINCE,
     SEEK_BACK_SINCE,
     STANDBY_SINCE,
 )
@@ -104,6 +105,8 @@ class Group:
     """The highest seq among the finished jobs of an exclusive group. It is 0 before the first, and after a seek."""
     active: str = ""
     """The id of an exclusive group's active worker, as far as a leader has recorded it (`groups.delivery.standby`)."""
+    reordered_after: int = 0
+    """What `last_job` was when the group last finished a job out of order, which has a lower seq. Otherwise 0."""
     redriven: int = field(default=0, compare=False)
     """How many dead letters this process has seen redriven. The leader detects a redrive by it."""
 
@@ -167,6 +170,11 @@ class Group:
         if self.settings.mode is Mode.EXCLUSIVE:
             self.last_job = max(self.last_job, seq)
 
+    def note_reordered(self, after: int) -> None:
+        """Records that a job was finished out of order, at a time when `last_job` was ``after``."""
+        if after <= self.last_job:
+            self.reordered_after = max(self.reordered_after, after)
+
     def settle(self, start: int, stop: int) -> list[int]:
         """Settles ``range(start, stop)``. Returns the seqs in it that were waiting for redelivery."""
         self.done.add(start, stop)
@@ -188,6 +196,8 @@ class Group:
             row.append(self.owner)
         if has_worked:
             row += [self.last_job, self.active]
+        if self.reordered_after:
+            row.append(self.reordered_after)
         return codec.pack(row)
 
     @classmethod
@@ -201,7 +211,9 @@ class Group:
         if changes[4:]:
             group.owner = changes[4]
         if changes[5:]:
-            group.last_job, group.active = changes[5:]
+            group.last_job, group.active = changes[5:7]
+        if changes[7:]:
+            group.reordered_after = changes[7]
         return group
 
 
@@ -219,7 +231,8 @@ class Settlement(NamedTuple):
     """The messages that one entry settles for one group, whose revision is ``number``. Each of ``failures`` has a
     seq, and the values of its `Failure`.
 
-    That of an exclusive group also has its ``active`` worker, and the ``last_job`` that it acknowledges, or 0.
+    That of an exclusive group also has its ``active`` worker, and the ``last_job`` that it acknowledges, or 0. If
+    that job was out of order, ``reordered_after`` is as in `Group`.
     """
 
     group: str
@@ -230,14 +243,17 @@ class Settlement(NamedTuple):
     failures: Sequence[tuple[int, ...]] = ()
     last_job: int = 0
     active: str | None = None
+    reordered_after: int = 0
 
 
 def encode_settlements(settlements: Iterable[Settlement]) -> bytes:
     rows = []
-    for group, number, done, acked, missed, failures, last_job, active in settlements:
+    for group, number, done, acked, missed, failures, last_job, active, reordered_after in settlements:
         row = [group, number, done.flat(), acked, missed, failures]
         if active is not None:
             row += [last_job, active]
+        if reordered_after:
+            row.append(reordered_after)
         rows.append(row)
     return codec.pack(rows)
 
@@ -257,12 +273,22 @@ def in_entries(settlements: Sequence[Settlement]) -> Iterator[Sequence[Settlemen
         yield part
 
 
-def _decode_settlements(body: bytes, last_seq: int) -> list[Settlement]:
+def _decode_settlements(body: bytes, last_seq: int, level: int) -> list[Settlement]:
     found = []
     for group, number, flat, acked, missed, failures, *exclusive in codec.unpack(body):
+        reordered_after = 0
+        if len(exclusive) > 2 and level >= REORDERED_SINCE:
+            reordered_after = exclusive.pop()
         last_job, active = exclusive or (0, None)
         done = RangeSet.of_flat(flat)
-        counts = (number, acked, missed, last_job, *(count for failure in failures for count in failure))
+        counts = (
+            number,
+            acked,
+            missed,
+            last_job,
+            reordered_after,
+            *(count for failure in failures for count in failure),
+        )
         if type(group) is not str or not all(type(count) is int and count >= 0 for count in counts):
             raise ValueError(f"{group!r} has {counts}")
         if done.within(last_seq + 1, ENDLESS) or any(failure[0] > last_seq for failure in failures):
@@ -271,7 +297,8 @@ def _decode_settlements(body: bytes, last_seq: int) -> list[Settlement]:
             raise ValueError(f"group {group!r} has the worker {active!r} and the last job {last_job}")
         if not all(3 <= len(failure) <= 4 for failure in failures):
             raise ValueError("a failure has a seq, its deliveries, a time and a delay")
-        found.append(Settlement(group, number, done, acked, missed, list(map(tuple, failures)), last_job, active))
+        failures = list(map(tuple, failures))
+        found.append(Settlement(group, number, done, acked, missed, failures, last_job, active, reordered_after))
     return found
 
 
@@ -440,6 +467,7 @@ class Groups:
         moved = replace(
             group, done=done, failed=failed, changed_at=at.entry, sought_at=at.entry, seek_id=id, last_job=0
         )
+        moved.reordered_after = 0
         self.table[name] = moved
         self._note_hold(name)
         return moved
@@ -483,7 +511,7 @@ class Groups:
     def settle(self, body: bytes, at: ApplyContext) -> None:
         """Apply settlements. Those for groups that are gone, or have a newer revision, change nothing."""
         try:
-            settlements = _decode_settlements(body, at.last_seq)
+            settlements = _decode_settlements(body, at.last_seq, at.level)
         except (ProtocolError, ValueError, TypeError) as error:
             raise BadRequest(f"malformed settlements: {error}") from error
         if at.level >= MANY_GAPS_SINCE:
@@ -500,6 +528,7 @@ class Groups:
             if settlement.active is not None:
                 group.active = settlement.active
                 group.note_finished(settlement.last_job)
+                group.note_reordered(settlement.reordered_after)
             for start, stop in settlement.done:
                 self._settle(settlement.group, group, start, stop)
             for seq, *values in open_failures:
@@ -533,6 +562,10 @@ class Groups:
 
     def take(self, conditions: Sequence[tuple[str, int, int]], letter: int | None, level: int = HOLD_SINCE) -> None:
         """Settles the messages of a committed transaction. ``letter`` is the seq of its dead letter, if any."""
+        if conditions and level >= REORDERED_SINCE:
+            name, _, newest = max(conditions)
+            if newest < self.table[name].last_job:
+                self.table[name].note_reordered(self.table[name].last_job)
         for name, _, seq in conditions:
             group = self.table[name]
             if level >= STANDBY_SINCE:

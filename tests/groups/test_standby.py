@@ -13,7 +13,7 @@ from support.groups.virtual_node import GROUP, TOPIC, virtual_node
 from support.memory_service import MemoryLease
 from support.session.worker_scene import REQUEST, TIMEOUT_S, scene
 
-from lanyinglog.format.levels import STANDBY_SINCE
+from lanyinglog.format.levels import REORDERED_SINCE, STANDBY_SINCE
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.machine.groups import Group, Settlement, encode_change, encode_settlements
 from lanyinglog.wire.fetch import MARK_MIN, Fetch
@@ -235,7 +235,7 @@ async def test_an_ack_that_is_applied_after_the_next_job_does_not_become_the_las
     assert (leader.group.floor, leader.group.last_job) == (2, 2)
 
 
-async def test_a_job_whose_ack_was_lost_names_none_and_the_next_names_the_last_finished(autojump_clock):
+async def test_a_job_whose_ack_was_lost_names_none_and_so_does_the_job_after_it(autojump_clock):
     """A leader may die after it has committed a transaction, and before it has committed an earlier ack."""
     async with virtual_node() as node:
         async with node.client.work(GROUP, TOPIC, mode="exclusive"):
@@ -248,4 +248,136 @@ async def test_a_job_whose_ack_was_lost_names_none_and_the_next_names_the_last_f
             group.settle(seq, seq + 1)
         async with node.working(lambda job: 0, mode="exclusive"):
             await node.wait_started(4)
-    assert [(job.previous_seq, job.seq) for job in node.started] == [(None, 1), (None, 3), (4, 5), (5, 6)]
+    assert [(job.previous_seq, job.seq) for job in node.started] == [(None, 1), (None, 3), (None, 5), (5, 6)]
+
+
+def exclusive(node):
+    return node.client.work(GROUP, TOPIC, mode="exclusive", ack_timeout=TIMEOUT_S)
+
+
+async def finish(jobs, job, ending="ack"):
+    if ending == "transaction":
+        async with jobs.transaction(job) as result:
+            result.publish("results", b"x")
+    else:
+        getattr(job, ending)()
+    await jobs.flush()
+    return job
+
+
+@pytest.mark.parametrize("ending", ["ack", "transaction"])
+@pytest.mark.parametrize("next_job", ["in the same frame", "in flight", "later", "after an election"])
+async def test_the_job_after_a_redriven_dead_letter_names_none_before_it(ending, next_job, autojump_clock):
+    async with virtual_node() as node, exclusive(node) as jobs:
+        await node.publish([None])
+        await finish(jobs, await anext(jobs), "reject")
+        await node.publish([None])
+        last = await finish(jobs, await anext(jobs))
+        await node.client.ask("group_pause", group=GROUP, paused=True)
+        await node.client.ask("letters_redrive", group=GROUP, first=1, last=last.seq)
+        if next_job == "in the same frame":
+            await node.publish([None] * 2)
+        await trio.sleep(1)
+        await node.client.ask("group_pause", group=GROUP, paused=False)
+        letter = await anext(jobs)
+        if next_job == "in flight":
+            await node.publish([None] * 2)
+            await trio.sleep(1)
+        await finish(jobs, letter, ending)
+        if next_job == "after an election":
+            assert Group.of_row(node.group.row()).reordered_after == last.seq
+            node.elect()
+        if next_job in ("later", "after an election"):
+            await node.publish([None] * 2)
+        first, second = [await finish(jobs, await anext(jobs), ending) for _ in range(2)]
+        await node.publish([None])
+        third = await finish(jobs, await anext(jobs))
+    assert letter.seq < last.seq
+    assert [job.previous_seq for job in (letter, first, second, third)] == [None, None, first.seq, second.seq]
+
+
+async def test_a_worker_that_mixes_acks_and_transactions_is_not_out_of_order(autojump_clock):
+    seen = []
+    async with virtual_node() as node, exclusive(node) as jobs:
+        for _ in range(5):
+            await node.publish([None] * 2)
+            acked = await anext(jobs)
+            acked.ack()
+            seen += [acked, await finish(jobs, await anext(jobs), "transaction")]
+    assert [job.previous_seq for job in seen[1:]] == [job.seq for job in seen[:-1]]
+
+
+async def test_a_job_out_of_order_is_not_recorded_before_the_upgrade_is_complete():
+    leader = Leader("exclusive", [run_of([None] * 3)])
+    for seq in (3, 1):
+        leader.groups.take([("g", leader.group.revision, seq)], None, REORDERED_SINCE - 1)
+    assert leader.group.reordered_after == 0
+    leader.groups.take([("g", leader.group.revision, 2)], None, REORDERED_SINCE)
+    assert leader.group.reordered_after == 3
+
+
+@pytest.mark.parametrize("has_election", [False, True], ids=["same leader", "new leader"])
+async def test_a_stopped_worker_yields_as_soon_as_it_holds_no_job(has_election, autojump_clock):
+    async with virtual_node() as node, exclusive(node) as old, exclusive(node) as retired, exclusive(node) as new:
+        retired.stop()
+        await node.publish([None] * 3)
+        with await anext(old) as running:
+            old.stop()
+            if has_election:
+                node.elect()
+            with trio.move_on_after(3 * TIMEOUT_S) as waited:
+                await anext(new)
+        with trio.fail_after(1):
+            job = await anext(new)
+    assert (waited.cancelled_caught, running.lost, job.seq, job.previous_seq) == (True, False, 2, 1)
+
+
+async def test_a_worker_that_hangs_between_jobs_yields_to_the_standby_that_waits_for_one(autojump_clock):
+    async with virtual_node() as node, exclusive(node) as active, exclusive(node), exclusive(node) as waiting:
+        await node.publish([None])
+        await finish(active, await anext(active))
+        await trio.sleep(3 * TIMEOUT_S)  # no job is due, so this time does not count
+        await node.publish([None] * 2)
+        published_at = trio.current_time()
+        job = await finish(waiting, await anext(waiting))
+        assert TIMEOUT_S <= trio.current_time() - published_at < TIMEOUT_S + 2
+        assert (job.seq, job.deliveries, job.previous_seq) == (2, 1, 1)
+        with trio.move_on_after(TIMEOUT_S / 2) as waited:
+            await anext(active)
+        assert waited.cancelled_caught
+
+
+@pytest.mark.parametrize(
+    ("job_s", "pause_s"), [(5 * TIMEOUT_S, 0), (0, 0.9 * TIMEOUT_S)], ids=["long jobs", "long pauses between jobs"]
+)
+async def test_a_slow_worker_stays_active(job_s, pause_s, autojump_clock):
+    async with virtual_node() as node, exclusive(node) as active, exclusive(node) as standby:
+        await node.publish([None] * 4)
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(standby.run, node.started.append)
+            for _ in range(4):
+                with await anext(active):
+                    await trio.sleep(job_s)
+                await trio.sleep(pause_s)
+            tasks.cancel_scope.cancel()
+    assert (node.started, node.group.acked) == ([], 4)
+
+
+@pytest.mark.parametrize("how", ["hangs", "has stopped"])
+async def test_a_group_is_stuck_while_its_only_worker_leaves_a_job_waiting(how, autojump_clock):
+    async def info_after(seconds):
+        await trio.sleep(seconds)
+        return await node.client.ask("group_info", group=GROUP)
+
+    async with virtual_node() as node, exclusive(node) as active:
+        if how == "has stopped":
+            active.stop()
+        assert "stuck" not in await info_after(2 * TIMEOUT_S)
+        await node.publish([None])
+        assert "stuck" not in await info_after(TIMEOUT_S - 1)
+        info = await info_after(2)
+        assert info["why"] == "stalled" and "has started no job for 21 s" in info["stuck"]
+        await node.client.ask("group_pause", group=GROUP, paused=True)
+        await trio.sleep(1)
+        await node.client.ask("group_pause", group=GROUP, paused=False)
+        assert "stuck" not in await info_after(1)

@@ -25,6 +25,28 @@ await finish(active, 1)
 await active.leave()
 await finish(standby, 3)
 assert.deepEqual(seen, [null, ...seqs.slice(0, -1)])
+
+// A redriven dead letter comes out of order, so neither it nor the next job names one. The stopped worker yields both.
+const take = async (jobs) => (await jobs.next()).value
+await client.publish("standby.orders", "bad")
+;(await take(standby)).reject()
+await standby.flush()
+await finish(standby, 1)
+standby.stop()
+await client.ask("letters_redrive", { group: "standby" })
+await client.publish("standby.orders", "x")
+await client.publish("standby.orders", "x")
+const successor = client.work("standby", "standby.orders", { mode: "exclusive" })
+const jobs = []
+while (jobs.length < 3) {
+  jobs.push(await take(successor))
+  jobs.at(-1).ack()
+}
+assert.deepEqual(
+  jobs.map((job) => job.previousSeq),
+  [null, null, jobs[1].seq],
+)
+await successor.leave()
 await standby.leave()
 await client.close()
 console.log("done")

@@ -8,6 +8,7 @@ from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.ready_queue import LoadedRun
+from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups, Settlement, encode_change, encode_settlements
 from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.producers import Producers
@@ -34,7 +35,7 @@ class Leader:
             self.log.append(LoadedRun(run, self.last_seq + 1, 1_000 + self.last_seq + 1))
             self.last_seq += run.count
         self.groups, self.credit, self.wall_ns = Groups(), credit, 0
-        self.moment = ApplyContext(1, self.last_seq, TopicTable(), Producers(), 1)
+        self.moment = ApplyContext(1, self.last_seq, TopicTable(), Producers(), 1, FeatureLevel.KNOWN)
         options = {"filters": [">"], "mode": mode, "max_deliver": 0}
         self.groups.change(encode_change("create", name, options, 1), self.moment)
         self.group = self.groups.table[name]

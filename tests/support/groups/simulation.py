@@ -19,6 +19,7 @@ from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.pending_acks import DeadLetter
 from lanyinglog.groups.delivery.ready_queue import LoadedRun, LoadedStretch
 from lanyinglog.groups.delivery.stretch import Stretch
+from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups, Settlement, encode_change, encode_settlements
 from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.producers import Producers
@@ -90,7 +91,7 @@ class GroupSimulation:
 
     def moment(self) -> ApplyContext:
         self.entry += 1
-        return ApplyContext(self.entry, self.last_seq, TopicTable(), Producers(), self.entry)
+        return ApplyContext(self.entry, self.last_seq, TopicTable(), Producers(), self.entry, FeatureLevel.KNOWN)
 
     def lead(self) -> None:
         self.page: tuple[ReadRequest, list[LoadedRun], int] | None = None

@@ -33,6 +33,7 @@ export class Demand {
   private _slotsMax = 0 // the most that were free at once in this period
   private _received = 0 // messages, on this connection
   private _sent = NOTHING
+  private _hasSent = false // whether this connection has carried a `want`
   private _lateAt = Infinity // from then on, a program that has not asked for a job is late
   private _earned = 0 // the allowance, in starts
   private _hasGivenBack = false
@@ -43,6 +44,7 @@ export class Demand {
     this._lateAt = Math.min(this._lateAt, now + LATE_S)
     this._received = 0
     this._sent = NOTHING
+    this._hasSent = false
     this.dueAt = Infinity
     this._beginPeriod(now, this._slotsMax)
   }
@@ -91,7 +93,10 @@ export class Demand {
     let want = NOTHING
     if (this._isStopping) jobs._releaseAllPrefetched()
     else want = this._want(jobs, freeSlots, now)
-    if (want === this._sent) return null
+    // The leader begins with no demand, but it must learn that a worker has stopped, to replace it by a standby.
+    const isFirstStop = this._isStopping && jobs._isExclusive && !this._hasSent
+    if (want === this._sent && !isFirstStop) return null
+    this._hasSent = true
     this._sent = want
     return want
   }

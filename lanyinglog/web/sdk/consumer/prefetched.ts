@@ -36,6 +36,8 @@ export class PrefetchedJobs {
   /** The same jobs by lane, so that a failure touches only its own. */
   private readonly _lanes = new Map<number | null, Set<Job>>()
   /** In an exclusive group, the highest seq before the next job that is unpacked, or 0. */
+  private _highest = 0
+  /** The seq just before that job. It is lower if that one was out of order. */
   private _previous = 0
   /** The gaps of each lane. */
   private readonly _gaps = new Map<number | null, Gaps>()
@@ -50,7 +52,7 @@ export class PrefetchedJobs {
 
   /** Adds the jobs of a delivery that the leader sent at `clock`. They follow the job `previous`. */
   _add(clock: number, runs: DeliveredRun[], transit: Transit, previous: number): void {
-    this._previous = previous
+    this._highest = this._previous = previous
     this._updateGaps((heardAt) => (clock > heardAt ? null : heardAt))
     for (const run of runs)
       decodeRun(run.run, 0, run.timestamp).forEach((message, index) => this._unpack(transit, run, message, index))
@@ -59,8 +61,11 @@ export class PrefetchedJobs {
   private _unpack(transit: Transit, run: DeliveredRun, message: Message, index: number): void {
     const seq = run.seqs[index]
     const lane = this._laneOf(message.key)
-    const previous = this._previous
-    if (this._mode === "exclusive") this._previous = Math.max(previous, seq)
+    const previous = this._previous === this._highest ? this._previous : 0
+    if (this._mode === "exclusive") {
+      this._highest = Math.max(this._highest, seq)
+      this._previous = seq
+    }
     this._removeReady(this._ready.get(seq)) // a redelivery replaces the older job for the same message
     if (run.deliveries > 1 && this._begun.has(seq)) this._begun.get(seq)!.lost = true
     const gaps = this._gaps.get(lane)
