@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from lanyinglog.format.levels import HOLD_SINCE, UNLIMITED_TOPICS_SINCE
+from lanyinglog.format.levels import HOLD_SINCE, RECEIPTS_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.mqtt_sessions import OUTBOX, RETAINED_TABLE
 from lanyinglog.format.results import Stored
 from lanyinglog.machine.audit import AuditTrail
 from lanyinglog.machine.commands import (
+    KIND_ABORT,
     KIND_ACCESS,
     KIND_AUDIT,
     KIND_CANCEL,
@@ -46,6 +47,7 @@ from lanyinglog.machine.mqtt.sessions import MqttSessions
 from lanyinglog.machine.mqtt.wills import PART as MQTT_PART
 from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purges
+from lanyinglog.machine.receipts import Receipts
 from lanyinglog.machine.retention import LogStart
 from lanyinglog.machine.state_part import ApplyContext, Part
 from lanyinglog.machine.tables import BatchChanges, TableChanges
@@ -77,6 +79,7 @@ PARTS: Sequence[tuple[bytes, type[Part], Mapping[int, Callable[[Any, bytes, Appl
     (MQTT_PART, MqttSessions, {}),
     (LOGS_PART, LogTable, {KIND_LOGS: LogTable.change}),
     (b"a", AuditTrail, {KIND_AUDIT: AuditTrail.record}),
+    (b"w", Receipts, {KIND_ABORT: Receipts.abort}),
 )
 """For each part of the state: the prefix of its row keys, and the kinds of commands that change it. A command may
 return a number, which its sender receives instead of a timestamp.
@@ -94,6 +97,7 @@ class StateParts:
         self.log_start: LogStart = self.parts[LogStart]
         self.groups: Groups = self.parts[Groups]
         self.log_start.held_seq = self.groups.held_seq
+        self.receipts: Receipts = self.parts[Receipts]
         self.delayed: DelayedBatches = self.parts[DelayedBatches]
         self.purges: Purges = self.parts[Purges]
         self.mqtt: MqttSessions = self.parts[MqttSessions]
@@ -142,7 +146,7 @@ class StateParts:
     def rows_since_checkpoint(self) -> int:
         """About how many rows `take_checkpoint` would have to encode."""
         parts = len(self.groups.changed) + len(self.topics.changed) + len(self.producers.changed)
-        return parts + self.table_changes.count + self.mqtt.rows_changed
+        return parts + len(self.receipts.changed) + self.table_changes.count + self.mqtt.rows_changed
 
     def change_tables(self, changes: BatchChanges, stored: Stored, owner: str) -> None:
         self.table_changes.apply(changes, stored, owner)
@@ -157,6 +161,8 @@ class StateParts:
         if at.level < UNLIMITED_TOPICS_SINCE <= self.level:
             self.purges.adopt(self.topics.purged_seqs())
             self.topics.clear()
+        if at.level < RECEIPTS_SINCE <= self.level:
+            self.receipts.note_incomplete(at.last_seq)
         if kind == KIND_TRIM:
             self.parts[AuditTrail].erase_personal(self.log_start.first_index)
         if kind == KIND_LOGS:

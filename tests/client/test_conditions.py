@@ -192,7 +192,7 @@ async def test_a_conflict_leaves_the_job_open_for_another_transaction(client, na
                 result.require_row(name, "tea", seq=row.seq)
                 result.require_last_seq(name, job.seq)
                 result.put(name, "tea", b"0")
-        assert result.stored is not None and len(jobs._free_attempts) == 1
+        assert result.stored is not None and len(jobs._transactions._free_attempts) == 1
     assert (await client.table(name).get("tea")).value == b"0" and job.deliveries == 1
 
 

@@ -65,3 +65,39 @@ def test_a_handler_ends_with_its_transaction(server, name, is_async):
 
     anyio.run(main)
     assert (mails, letters(server, name)) == ([], 1)
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+def test_a_handler_ends_without_a_failure_at_a_transaction_that_has_lost_its_job(server, name, is_async):
+    mails, attempts = [], []
+
+    async def main():
+        async def bill_async(job):
+            attempts.append(job)
+            if len(attempts) == 1:
+                await client.seek_group(name, "first")
+            async with lanyinglog.current_worker().transaction(job) as result:
+                result.publish(f"{name}.bills", "x")
+            mails.append(job)
+            jobs.stop()
+
+        def bill(job):
+            worker = lanyinglog.sync.current_worker()
+            attempts.append(job)
+            if len(attempts) == 1:
+                worker.client.seek_group(name, "first")
+            with worker.transaction(job) as result:
+                result.publish(f"{name}.bills", "x")
+            mails.append(job)
+            jobs.stop()
+
+        handler = bill_async if is_async else bill
+        async with (
+            lanyinglog.connect(server) as client,
+            client.work(name) as jobs,
+            calling(handler, client, jobs) as call,
+        ):
+            await jobs.run(call)
+
+    anyio.run(main)
+    assert (len(attempts), mails, letters(server, name)) == (2, attempts[1:], 0)

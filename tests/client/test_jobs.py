@@ -52,7 +52,7 @@ class Leader:
 
 
 def add_transaction(jobs: Jobs, seq: int) -> PendingTransaction:
-    txn = PendingTransaction((seq,), b"", JointPart(()))
+    txn = PendingTransaction((seq,), b"", JointPart(()), jobs._transactions.new_attempt(), 1)
     jobs._transactions.add(txn)
     return txn
 

@@ -11,10 +11,10 @@ from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.batching import BatchOptions, Source, prepare_batch
 from lanyinglog.client.producer.overlap import JointOverlap
 from lanyinglog.client.producer.pipeline import Pipeline
-from lanyinglog.client.transaction import NO_PRODUCER, PendingTransaction
+from lanyinglog.client.transaction import PendingTransaction
 from lanyinglog.errors import Busy, Conflict, Forbidden, Lost, NotLeader, OutcomeUnknown, StorageFull
 from lanyinglog.format.batch import encode_batch, parse_batch
-from lanyinglog.format.conditions import Attempt, Condition, decode_conditions, encode_conditions
+from lanyinglog.format.conditions import Condition, decode_conditions, encode_conditions
 from lanyinglog.format.increments import Increment
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Stored
@@ -253,11 +253,11 @@ def queue_of(count, *, offers_joint=True, jobs=1):
     queue.joined(RangeSet(), offers_joint=offers_joint)
     transactions = []
     for first in range(1, 1 + count * jobs, jobs):
-        call = call_of([TEA.as_put(), ("t", b"")], [TEA], Attempt(first.to_bytes(16), 1))
-        batch = encode_batch(NO_PRODUCER, 1, call.sealed, conditions=call.conditions)
-        txn = PendingTransaction(
-            tuple(range(first, first + jobs)), batch, joint.JointPart(call.sealed, call.conditions)
-        )
+        attempt = queue.new_attempt()
+        call = call_of([TEA.as_put(), ("t", b"")], [TEA], attempt)
+        batch = encode_batch(*attempt, call.sealed, conditions=call.conditions)
+        part = joint.JointPart(call.sealed, call.conditions)
+        txn = PendingTransaction(tuple(range(first, first + jobs)), batch, part, attempt, 2)
         queue.add(txn)
         transactions.append(txn)
     return queue, transactions

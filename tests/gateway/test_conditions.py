@@ -324,6 +324,22 @@ async def test_a_writer_that_may_not_read_a_row_cannot_test_it(header: str) -> N
         assert (await _put(address, b"x", _bearer("anna"), header))[0] == 403
 
 
+@pytest.mark.parametrize("outcome", ["definite", "unknown"])
+async def test_a_transaction_is_refused_if_another_worker_has_done_its_job(outcome: str) -> None:
+    service = await _service()
+    async with served(service) as address:
+        await publish(address, "one")
+        (late,) = await fetch(address, NEW)
+        await _post(address, path=SETTLE, release=[late["delivery"]])
+        (job,) = await fetch(address, "wait=5")
+        transaction = {"path": SETTLE, "messages": [_row("k", value="1")]}
+        assert (await _post(address, **transaction, ack=[job["delivery"]]))[0] == 200
+        if outcome == "unknown":
+            service.receipts.note_incomplete(service.last_seq)
+        status, problem = await _post(address, **transaction, ack=[late["delivery"]])
+    assert (status, problem["error"], problem["outcome"], service.last_seq) == (409, "lost", outcome, 2)
+
+
 async def test_a_transaction_commits_once_and_a_conflict_leaves_its_job_open() -> None:
     service = await _service()
     async with served(service) as address:
@@ -335,7 +351,9 @@ async def test_a_transaction_commits_once_and_a_conflict_leaves_its_job_open() -
         status, stored = await _post(address, **transaction, conditions=[_row("k", seq=0)], fail=[])
         assert (status, stored["confirmed"], stored["first_seq"], stored["last_seq"]) == (200, 1, 3, 4)
         for conditions in ([_row("k", seq=0)], []):
-            assert await _post(address, **transaction, conditions=conditions) == (200, {"confirmed": 0, "before": 1})
+            status, again = await _post(address, **transaction, conditions=conditions)
+            assert (status, again["confirmed"], again["before"]) == (200, 0, 1)
+            assert (again["first_seq"], again["last_seq"], again["timestamp"]) == (3, 4, stored["timestamp"])
         (second,) = await fetch(address, "wait=5")
         assert (second["seq"], second["deliveries"]) == (2, 1)
         assert (await _post(address, **transaction | {"ack": [job["delivery"], second["delivery"]]}))[0] == 409

@@ -130,6 +130,12 @@ def test_each_job_of_an_exclusive_group_names_the_one_before_it(cluster):
     assert output == "done\n"
 
 
+@needs_node
+def test_a_handler_goes_on_only_after_a_transaction_that_was_committed(cluster):
+    output, _ = start("lost_transaction.mjs", cluster.server).communicate(timeout=50)
+    assert output == "done\n"
+
+
 RIGHT_OR_ERROR_CASES = {
     "options": "every call refuses an unknown option",
     "lists": "a text is no list",

@@ -77,9 +77,11 @@ class Job:
 
     __slots__ = (
         "_batch",
+        "_commit_error",
         "_failures",
         "_guards",
         "_has_raised",
+        "_is_abandoned",
         "_max_deliver",
         "_outcome",
         "_owner",
@@ -124,7 +126,8 @@ class Job:
         """The same as ``seq``, except that for a dead letter it is the seq of the message that failed."""
         self.previous_seq: int | None = None
         """In an exclusive group, the seq of the group's job before this one, whichever worker has had that. It is None
-        for the first job, for one that comes after later ones have finished, and in other groups.
+        for the first job, for one that comes after later ones have finished, for the job after that, and in other
+        groups.
         """
         self.timestamp = timestamp
         """The time that the leader gave the message, in nanoseconds since the epoch."""
@@ -146,6 +149,8 @@ class Job:
         self._batch: BatchOutcome | None = None
         self._outcome: AckKind | None = None  # known at once, whereas the worker's thread sets `ended`
         self._has_raised = False
+        self._is_abandoned = False  # whether the worker ends it, although its handler may still run in a thread
+        self._commit_error: BaseException | None = None  # why its transaction is not known to be committed
         self._trace = ""
         self._span: object | None = None  # that of its own block, or of its transaction
         self._span_block: AbstractContextManager[object] | None = None
@@ -273,6 +278,7 @@ class Job:
         if cause is Cause.FAILURE:
             return fail_block([self], error, is_outermost=not self._guards)
         if not self.ended:
+            self._is_abandoned = True
             if cause is Cause.SIGNAL:
                 self.release()
             else:
@@ -302,11 +308,26 @@ def fail_block(jobs: Sequence[Job], error: BaseException, *, is_outermost: bool)
     An inner guard fails them too. Otherwise a handler that catches the exception would have them acknowledged without
     the results of its transaction.
     """
+    if any(job._commit_error is error for job in jobs):
+        return _release_uncommitted(jobs, error, is_outermost=is_outermost)
     if not is_outermost:
         count_failure(jobs, error)
         return False
     fail_with(jobs, error)
     return is_contained(error)
+
+
+def _release_uncommitted(jobs: Sequence[Job], error: BaseException, *, is_outermost: bool) -> bool:
+    """Releases ``jobs``, whose transaction has raised ``error`` without a fault of theirs or of their handler. Returns
+    whether the guard swallows it.
+    """
+    for job in jobs:
+        job.release()
+        if is_outermost:
+            job._commit_error = None  # it would form a cycle with its traceback
+    if is_outermost:
+        _log.warning("the handler of message %d of %r ends at its transaction: %s", jobs[0].seq, jobs[0].topic, error)
+    return is_outermost
 
 
 def fail_with(jobs: Sequence[Job], error: BaseException) -> None:

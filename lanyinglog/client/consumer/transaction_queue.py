@@ -3,6 +3,9 @@
 If more wait than may be sent, they leave as one joint transaction (`producer.joint`). After a lost connection they may
 be joined differently. That is safe because a job is settled only once, and because the leader ignores a worker's old
 connection and answers `Busy` for a job whose earlier transaction is undecided.
+
+Each transaction names itself by an `Attempt`, so that `commit_inquiry` can ask for it. Its id is used again, because
+the log has a row for each id, but only once its outcome is known.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from collections.abc import Sequence
 
 from lanyinglog.client.producer import joint
 from lanyinglog.client.producer.acks import stored_part
-from lanyinglog.client.transaction import NO_PRODUCER, PendingTransaction
+from lanyinglog.client.transaction import PendingTransaction
 from lanyinglog.errors import (
     BadBatch,
     BadRequest,
@@ -23,7 +26,7 @@ from lanyinglog.errors import (
     UnsupportedVersion,
     UnverifiableCondition,
 )
-from lanyinglog.format.batch import count_of, encode_batch
+from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.conditions import Attempt
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Stored
@@ -40,7 +43,14 @@ class TransactionQueue:
         self._open: dict[PendingTransaction, int | None] = {}  # the request id of each, or None if unsent
         self._sent: dict[int, Sequence[PendingTransaction]] = {}  # by request id, even if their callers have left
         self._joiner = joint.Joiner()
-        self._joint_attempt: Attempt | None = None
+        self._attempts: dict[int, Attempt] = {}  # by request id, those of `_sent`
+        self._free_attempts: list[Attempt] = []  # the ids that are free for reuse, with their last numbers
+
+    def new_attempt(self) -> Attempt:
+        if not self._free_attempts:
+            return Attempt(os.urandom(16), 1)
+        last = self._free_attempts.pop()
+        return Attempt(last.id, last.number + 1)
 
     def add(self, txn: PendingTransaction) -> None:
         self._open[txn] = None
@@ -48,6 +58,8 @@ class TransactionQueue:
     def discard(self, txn: PendingTransaction) -> None:
         """Notes that the caller of ``txn`` has left, so that it is not sent again."""
         self._open.pop(txn, None)
+        if not txn.undecided:
+            self._free_attempts.append(txn.attempt)
 
     @property
     def unconfirmed_bytes(self) -> int:
@@ -56,6 +68,7 @@ class TransactionQueue:
     def connection_lost(self) -> None:
         self._open = dict.fromkeys(self._open)
         self._sent.clear()
+        self._attempts.clear()
 
     def joined(self, lost: RangeSet, *, offers_joint: bool) -> None:
         """Notes that the worker has joined its group."""
@@ -102,43 +115,53 @@ class TransactionQueue:
         """Returns the `Transact` frame for ``taken``, and notes that they are sent as ``request``. ``work`` is the
         request by which the worker has joined.
         """
-        self._sent[request] = taken
+        attempt = taken[0].attempt
+        if len(taken) > 1:  # the log repeats the refusal of an attempt, so a joint one must not use that of a part
+            attempt = self.new_attempt()
+        self._sent[request], self._attempts[request] = taken, attempt
+        offset = 0
         for txn in taken:
             self._open[txn] = request
-            txn.undecided_attempts += 1
+            txn.undecided.append((attempt, offset))
+            offset += txn.messages
         if len(taken) == 1:
             return Transact(work, taken[0].seqs, taken[0].batch)
-        # The log repeats the refusal of an attempt, so a joint transaction must not use that of a part.
-        last = self._joint_attempt or Attempt(os.urandom(16), 0)
-        self._joint_attempt = Attempt(last.id, last.number + 1)
-        conditions = joint.conditions_of([txn.part for txn in taken], self._joint_attempt)
+        conditions = joint.conditions_of([txn.part for txn in taken], attempt)
         runs = [run for txn in taken for run in txn.part.runs]
         seqs = tuple(seq for txn in taken for seq in txn.seqs)
-        return Transact(work, seqs, encode_batch(NO_PRODUCER, 1, runs, conditions=conditions))
+        return Transact(work, seqs, encode_batch(attempt.id, attempt.number, runs, conditions=conditions))
+
+    def _take_sent(self, request: int, *, is_decided: bool) -> Sequence[PendingTransaction]:
+        """Forgets ``request``, which has got its reply, and returns its transactions."""
+        sent = self._sent.pop(request, ())
+        attempt = self._attempts.pop(request, None)
+        if attempt is not None and is_decided:
+            for txn in sent:
+                txn.undecided.pop()  # a transaction is in one request at a time, so this was its last
+            if len(sent) > 1:
+                self._free_attempts.append(attempt)
+        return sent
 
     def acked(self, request: int, stored: Stored) -> None:
-        sent = self._sent.pop(request, ())
+        sent = self._take_sent(request, is_decided=True)
         self._joiner.note_stored(len(sent))
         if len(sent) == 1:
             sent[0].end(stored)
             return
         at = 0
         for txn in sent:
-            count = sum(map(count_of, txn.part.runs))
-            txn.end(stored_part(stored, at, count))
-            at += count
+            txn.end(stored_part(stored, at, txn.messages))
+            at += txn.messages
 
     def failed(self, request: int, error: LanyingError) -> bool:
         """Handles ``error`` as the reply to ``request``: ends its transactions, or queues them again.
 
         Returns whether to go on sending at once. After a transient error, the retry waits for another occasion.
         """
-        sent = self._sent.pop(request, ())
+        sent = self._take_sent(request, is_decided=error.outcome is Outcome.DEFINITE)
         if not sent:
             return False
         for txn in sent:
-            if error.outcome is Outcome.DEFINITE:
-                txn.undecided_attempts -= 1
             if txn in self._open:
                 self._open[txn] = None
         if len(sent) > 1:

@@ -364,7 +364,10 @@ async def _transact(request: Request, acks: Finish, batch: JsonBatch) -> dict[st
     last_seq = ack.first_seq + ack.count - 1
     await request.context.own_writes.wrote(acks.log, last_seq)
     stored = {"first_seq": ack.first_seq, "last_seq": last_seq, "timestamp": ack.timestamp, **log_field(acks.log)}
-    return {"confirmed": len(finished), "before": 0, **stored, **notification_ids(items, ack.timestamp)}
+    counts = {"confirmed": len(finished), "before": 0}
+    if ack.duplicate:
+        counts = {"confirmed": 0, "before": len(finished)}
+    return {**counts, **stored, **notification_ids(items, ack.timestamp)}
 
 
 def _parse_acks(row: object, group: str) -> Finish:

@@ -34,6 +34,8 @@ export class Job extends Message {
   _keptAt = 0
   /** @internal */
   _inTransaction = false
+  /** @internal Whether the worker has released it on leaving, although its handler may still run. */
+  _isAbandoned = false
   /** @internal How many calls of `run`, and transactions, are under way for it. */
   _guards = 0
   /** @internal How many attempts have failed before this one. */
@@ -52,7 +54,7 @@ export class Job extends Message {
   readonly originalSeq: number
   /**
    * In an exclusive group, the seq of the group's job before this one, whichever worker has had that. It is null for
-   * the first job, for one that comes after later ones have finished, and in other groups.
+   * the first job, for one that comes after later ones have finished, for the job after that, and in other groups.
    */
   previousSeq: number | null = null
 

@@ -8,6 +8,7 @@ import { type Transaction, collect } from "../atomic_write.js"
 import { type Draft, badBatch, checkFilter, encodeBatch, encodeRuns } from "../batch.js"
 import { BatchSizes, SPLIT_AFTER } from "./batch_sizes.js"
 import { type Frame, crc32c, pack, lastOf } from "../codec.js"
+import { type Undecided, newAttempt, outcomeOf } from "./commit_inquiry.js"
 import { type Attempt, type Condition, writeIf } from "../conditions.js"
 import { type StartOption, parseStart } from "./cursor.js"
 import { Demand } from "./demand.js"
@@ -225,7 +226,9 @@ export class Jobs implements AsyncIterableIterator<Job> {
 
   /**
    * Acknowledges one job, or up to 1,024, and publishes their results atomically, so that they appear exactly once.
-   * Returns null if this worker no longer held them all. Each is then done, or is delivered again.
+   *
+   * Inside `run` it throws `lost` if this worker no longer held them all, and `outcome_unknown` if a reply was lost and
+   * the leader can't tell whether it was committed. Neither counts as a failure. Elsewhere the result is then null.
    *
    * If a condition does not hold, it throws `Conflict`, and the jobs stay open: read again and try another transaction,
    * or end them. Any other error fails the jobs. Inside `run` it is thrown, and otherwise the result is null.
@@ -233,21 +236,30 @@ export class Jobs implements AsyncIterableIterator<Job> {
   async transaction(job: Job | Job[], make: (result: Transaction) => unknown): Promise<Ack[] | null> {
     checkOptions(arguments[2])
     const jobs = [job].flat()
-    const isEnded = () => jobs.some((given) => given.ended)
     const wereGuarded = jobs.map((given) => given.guarded)
     let stored: Ack[] | null = null
     let refusal: LanyingError | undefined
+    let uncommitted: LanyingError | undefined
+    const isGuarded = jobs.some((given) => given._guards)
     if (!jobs.length || jobs.length > 1024 || new Set(jobs).size < jobs.length)
       throw badRequest("a transaction takes 1 to 1024 different jobs")
-    if (isEnded()) throw badRequest("the job is already settled: a transaction acknowledges it")
+    if (jobs.some((given) => given.ended)) throw badRequest("the job is already settled: a transaction acknowledges it")
     for (const given of jobs) given.guarded = given._inTransaction = true
     const commit = async () => {
       const [drafts, conditions] = await collect(make)
-      if ((drafts.length || conditions.length) && !isEnded()) {
-        const storing = this._transactIf(jobs, drafts, conditions)
+      // If the program has ended a job itself, it knows that nothing is committed.
+      if ((drafts.length || conditions.length) && jobs.every((given) => !given.ended || given._isAbandoned)) {
+        const storing = this._transactIf(jobs, drafts, conditions).then((outcome) => {
+          if (Array.isArray(outcome)) return outcome
+          uncommitted = outcome
+          return null
+        })
         stored = await this._logs._noteWrite(drafts, storing).catch((error) => {
           if (isRefusal(error)) refusal = error // unlike a conflict of some other call in `make`
-          throw error
+          if (!isGuarded || error?.code !== "unavailable") throw error
+          uncommitted = error
+          for (const given of jobs) given.release() // an outage is no failure of the job
+          return null
         })
         if (stored || !jobs[1]) for (const given of jobs) this._inflight.settledByTransaction(given, !stored)
         if (stored) for (const job of jobs) this._batchSizes._noteSuccess(job)
@@ -269,44 +281,54 @@ export class Jobs implements AsyncIterableIterator<Job> {
       throw refusal
     }
     await Promise.all(jobs.map((given) => given.run(() => committed)))
-    return stored
+    if (!uncommitted || !isGuarded) return stored
+    if (uncommitted.outcome === "unknown") console.error("lanyinglog: a transaction may be committed:", uncommitted)
+    throw uncommitted // the rest of the handler would count on the results
   }
 
-  private async _transactIf(jobs: Job[], drafts: Draft[], conditions: Condition[]): Promise<Ack[] | null> {
+  /** Commits `drafts` with the acks of `jobs`. If this worker has lost one of them, it resolves to the error. */
+  private async _transactIf(jobs: Job[], drafts: Draft[], conditions: Condition[]): Promise<Ack[] | LanyingError> {
+    const attempt = newAttempt(this._freeAttempts)
+    const undecided: Undecided[] = []
     const write = (encoded?: Uint8Array) => {
-      const batch = encodeBatch(new Uint8Array(16), 1, encodeRuns(drafts), encoded)
+      const batch = encodeBatch(...attempt, encodeRuns(drafts), encoded)
       if (batch.length > 1 << 20) throw badBatch("a transaction exceeds 1 MiB") // no node would answer it
-      return this._transact(jobs, batch, { drafts, conditions: encoded, bytes: batch.length })
+      return this._transact(jobs, batch, { drafts, conditions: encoded, bytes: batch.length }, attempt, undecided)
     }
-    if (!conditions.length) return write()
-    const [id, last] = this._freeAttempts.pop() ?? [randomBytes(16), 0]
-    const attempt: Attempt = [id, last + 1]
+    const servers = this._servers!
     try {
-      return await writeIf(conditions, drafts, this._servers!.seen, write, attempt)
+      const stored = await (conditions.length ? writeIf(conditions, drafts, servers.seen, write, attempt) : write())
+      if (stored) return stored
+      const asked = { group: this._group, seq: Math.max(...jobs.map((job) => job.seq)), count: drafts.length }
+      const outcome = await outcomeOf(undecided, asked, servers, this._timeout)
+      if (Array.isArray(outcome)) servers.seen.note(servers.seen.lineage, lastOf(outcome)!.seq)
+      return outcome
     } finally {
-      this._freeAttempts.push(attempt)
+      if (!undecided.length) this._freeAttempts.push(attempt) // otherwise a copy of it may still be under way
     }
   }
 
   /**
-   * Commits `batch` with the acks of `jobs`, or returns null if one is lost. It retries until the outcome is known,
-   * which is safe because it commits at most once.
+   * Commits `batch` with the acks of `jobs`, or returns null if one is lost. It retries until then, which is safe
+   * because it commits at most once. The attempts that get no definite reply are added to `undecided`.
    */
-  private async _transact(jobs: Job[], batch: Uint8Array, part: JointPart): Promise<Ack[] | null> {
+  private async _transact(
+    jobs: Job[],
+    batch: Uint8Array,
+    part: JointPart,
+    attempt: Attempt,
+    undecided: Undecided[],
+  ): Promise<Ack[] | null> {
     const seqs = jobs.map((job) => job.seq)
-    let mayBeStored = false
-    const noteFailure = (error: unknown) => {
-      if ((error as LanyingError).outcome === "unknown") mayBeStored = true
-    }
     const fail = (error: unknown) => {
-      throw mayBeStored && isPermanent(error) ? afterLostReply(error) : error
+      throw undecided.length && isPermanent(error) ? afterLostReply(error) : error
     }
     for (let refusals = 0; !jobs.some((job) => job.lost); await this._waitProgress().catch(fail))
       if (this._conn && !this._conn._isSilent)
         try {
           const conn = this._conn
           let acks
-          if (!IS_MINI && this._transactions) acks = await this._transactions._commit(jobs, batch, part, noteFailure)
+          if (!IS_MINI && this._transactions) acks = await this._transactions._commit(jobs, batch, part, undecided)
           else acks = acksOf(await conn.ask(Kind.transact, { work: this._request, seqs }, [batch]), this._servers!.log)
           this._servers!.seen.note(conn.lineage, lastOf(acks)?.seq ?? 0)
           return acks
@@ -315,7 +337,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
           if (isRefusal(error)) throw error
           // A network may damage a batch on its way.
           if (isPermanent(error) && (error.code !== "bad_batch" || ++refusals > REFUSALS_MAX)) fail(error)
-          noteFailure(error)
+          if ((error as LanyingError).outcome === "unknown") undecided.push([attempt, 0])
         }
     return null
   }
@@ -348,7 +370,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
       if (!this._ended) await this.flush()
       for (const job of this._inflight.begun.filter(isReleased)) {
         this._inflight.end(job, AckKind.release)
-        job.lost = true
+        job.lost = job._isAbandoned = true
       }
       this._leaves = true
       this._sendDue()
@@ -481,7 +503,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
         this._conn = conn
         this._transactions = undefined
         if (!IS_MINI && conn.welcome.joint && conn._expectsLarge)
-          this._transactions = new TransactionQueue(conn, this._request, this._servers.log)
+          this._transactions = new TransactionQueue(conn, this._request, this._servers.log, this._freeAttempts)
         this._failure = null // an outage that no caller noticed is over
         this._backoff.reset()
         this._warnOfUnaskedTopics(header.options as { filters?: string[] })
