@@ -129,6 +129,8 @@ class GroupChecker:
         self._confirmed: set[int] = set()
         self._ended: set[int] = set()  # acknowledged by some worker
         self._results: set[int] = set()
+        self._result_payloads: set[bytes] = set()
+        self._lost_payloads: set[bytes] = set()  # of the transactions that have raised `Lost`
         self._dead_letters: set[int] = set()
         self._holder: GroupMember | None = None
 
@@ -159,8 +161,19 @@ class GroupChecker:
         if self._matches(message.topic):
             self._open[self._ordering_key(message.seq, message.key)].append(message.seq)
 
-    def has_result(self, seq: int) -> None:
+    def transaction_ended(self, worker: GroupMember, payload: bytes, *, is_committed: bool) -> None:
+        """``worker`` is told for certain whether its transaction with the result ``payload`` is committed."""
+        if is_committed != (payload in self._result_payloads):
+            detail = f"{worker.name} is told the wrong outcome of {payload!r}"
+            self._violated("a transaction knows its outcome", detail, ("client", worker.name))
+        if not is_committed:
+            self._lost_payloads.add(payload)
+
+    def has_result(self, seq: int, payload: bytes) -> None:
         """The log has a result of message ``seq``."""
+        if payload in self._lost_payloads:
+            self._violated("a transaction knows its outcome", f"{payload!r} is stored after it has raised Lost")
+        self._result_payloads.add(payload)
         if seq in self._results | self._dead_letters or self.state is None or self.state.is_open(seq):
             self._violated("exactly once", f"message {seq} has another result, or is open beside its result")
         self._results.add(seq)
@@ -375,7 +388,7 @@ class DeliveryChecker:
             if message.topic == DEAD + group.name:
                 group.has_dead_letter(int(message.headers["dead-seq"]), int(message.headers["dead-deliveries"]))
             elif message.topic == RESULTS and message.payload.startswith(group.name.encode() + b":"):
-                group.has_result(int(message.payload.split(b":")[1]))
+                group.has_result(int(message.payload.split(b":")[1]), bytes(message.payload))
 
     def describe(self) -> list[str]:
         """The messages that are unsettled or overdue, for the text of a violation."""

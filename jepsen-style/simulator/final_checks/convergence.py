@@ -13,6 +13,7 @@ from lanyinglog.machine.groups import Groups, _key
 from lanyinglog.machine.legacy_topic_table import TopicTable
 from lanyinglog.machine.mqtt.sessions import MqttSessions
 from lanyinglog.machine.purge import Purges
+from lanyinglog.machine.receipts import Receipts
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.machine.state_part import OneRow
 from lanyinglog.machine.tokens.access import Access, admission_key, row_key
@@ -98,6 +99,8 @@ def fingerprint(machine: StateMachine) -> bytes:
         elif isinstance(part, Purges):
             part._changes = {one.encode(): b"%d" % seq for one, seq in part.purged.filters.items()}
             part._changes = {b"": repr(part.numbers).encode(), **(part._changes if not machine.topics else {})}
+        elif isinstance(part, Receipts):
+            part._changed = {b"", *part._receipts}
         elif isinstance(part, TopicTable):
             part._changed = set(part._table)  # without those that are gone
         else:

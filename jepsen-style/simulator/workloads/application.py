@@ -15,7 +15,7 @@ import trio
 import lanyinglog
 from lanyinglog.client import administration, delayed
 from lanyinglog.client import client as client_module
-from lanyinglog.client.consumer import demand, transaction_queue, worker, worker_connection
+from lanyinglog.client.consumer import demand, transaction_queue, worker_connection
 from lanyinglog.client.network import connection, zones
 from lanyinglog.client.producer import sender
 from lanyinglog.client.timing import Timing
@@ -181,9 +181,8 @@ def replacements(env: Environment) -> list[tuple[object, str, object]]:
         (client_module, "secrets", secrets),
         (administration, "secrets", secrets),
         (groups, "secrets", secrets),
-        (worker, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} attempts").randbytes)),
         (worker_connection, "os", SimpleNamespace(getpid=lambda: 1)),
-        (transaction_queue, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} joint").randbytes)),
+        (transaction_queue, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} attempts").randbytes)),
         (worker_connection, "_host_name", lambda: "simulated"),
         (delayed, "secrets", secrets),
         (sender, "os", SimpleNamespace(urandom=random.Random(f"{env.plan.seed} producers").randbytes)),

@@ -12,7 +12,7 @@ import lanyinglog
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.transaction import Transaction
-from lanyinglog.errors import Conflict, StorageFull, UnverifiableCondition
+from lanyinglog.errors import Conflict, Lost, StorageFull, UnverifiableCondition
 from lanyinglog.format.tables import table_topic
 from simulator.checkers.committed_log import SentBatch
 from simulator.checkers.conditions import ConditionalCall
@@ -121,8 +121,12 @@ class Worker(Application):
             self.env.count("transaction refused")
             await self._transact(jobs, job)  # the job has stayed open
             return
-        if result.stored is not None:
-            self.group.confirmed(self, [job])
+        except Lost:
+            self.env.count("transaction lost")
+            self.group.transaction_ended(self, payload, is_committed=False)
+            raise
+        self.group.transaction_ended(self, payload, is_committed=True)
+        self.group.confirmed(self, [job])
 
     def _require(self, transaction: Transaction, batch: SentBatch) -> ConditionalCall:
         subjects = self.rng.sample((Subject(RESULTS), Subject(RESULTS), *SEATS, *ROWS), self.rng.choice((1, 2)))
