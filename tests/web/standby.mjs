@@ -34,9 +34,11 @@ await standby.flush()
 await finish(standby, 1)
 standby.stop()
 await client.ask("letters_redrive", { group: "standby" })
-await client.publish("standby.orders", "x")
-await client.publish("standby.orders", "x")
 const successor = client.work("standby", "standby.orders", { mode: "exclusive" })
+const letter = await take(successor)
+await client.publish("standby.orders", "x")
+await client.publish("standby.orders", "x")
+letter.release() // it comes again, usually in one frame with the others
 const jobs = []
 while (jobs.length < 3) {
   jobs.push(await take(successor))
