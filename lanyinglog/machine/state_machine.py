@@ -27,6 +27,7 @@ import msgspec
 from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, TooManyTopics, UnsupportedVersion
 from lanyinglog.format import codec
 from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of, sender_of
+from lanyinglog.format.conditions import Attempt
 from lanyinglog.format.levels import (
     ALIASES_SINCE,
     AUDIT_SINCE,
@@ -236,7 +237,10 @@ class StateMachine(StateParts):
             return refusal
         if preconditions.delayed_key is not None and preconditions.delayed_key not in self.delayed.sizes:
             return Lost("the delayed batch was already published or cancelled")
-        _, _, batch_runs = batch
+        producer, number, batch_runs = batch
+        attempt = Attempt(producer, number)
+        if self.receipts.is_aborted(attempt):
+            return Lost("the worker has aborted this transaction, so nothing was published")
         if self.logs.is_active:
             wrong_log = self.logs.admit(batch_runs, timestamp, is_due=True)
             if wrong_log is not None:
@@ -252,6 +256,8 @@ class StateMachine(StateParts):
         if preconditions.is_dead_letter:
             dead_letter_seq = ack.first_seq
         self.groups.take(preconditions.settles, dead_letter_seq, self.level)
+        if preconditions.settles and not preconditions.is_dead_letter:
+            self.receipts.note_commit(attempt, ack, self.level)
         if preconditions.delayed_key is not None:
             self.delayed.take(preconditions.delayed_key)
             self.delayed.note_outcome(preconditions.delayed_key, ack.first_seq, self.level)
