@@ -10,6 +10,7 @@ import anyio.lowlevel
 
 from lanyinglog.client.misuse_errors import AsyncWithOnly
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_get, paged_scan
 from lanyinglog.client.tables.table import Table, TableContext
 from lanyinglog.client.tables.watch import Watch
 from lanyinglog.errors import BadRequest, Conflict
@@ -173,7 +174,7 @@ class Rooms:
         return RoomWatch(self._table.watch(prefix, on_reset=on_reset, timeout=timeout))
 
     async def _scan(self, prefix: str, timeout: Duration | None) -> AsyncIterator[RoomMember]:
-        async for row in self._table.scan(prefix, linearizable=True, timeout=timeout):
+        async for row in paged_scan(self._table, prefix, linearizable=True, timeout=timeout):
             if member := member_in(row):
                 yield member
 
@@ -232,7 +233,7 @@ async def add_members(
     attempts = 0
     while True:
         if attempts or len(unnamed) > CONDITIONS_MAX:
-            unnamed -= (await table.get_many(unnamed, linearizable=True, timeout=timeout)).keys()
+            unnamed -= (await paged_get(table, unnamed, linearizable=True, timeout=timeout)).keys()
         guarded = sorted(unnamed)[:CONDITIONS_MAX]
         changes: list[Change] = []
         missing = set(unnamed)

@@ -10,6 +10,7 @@ import structlog
 import trio
 
 from lanyinglog.client.client import Client
+from lanyinglog.client.tables.paging import paged_scan
 from lanyinglog.errors import LanyingError
 from lanyinglog.push.quotas import SpentQuota
 from lanyinglog.push.status import (
@@ -121,7 +122,7 @@ class Meters:
         """The names of the providers at which broadcasts proceed, in any pusher. The report of another one may be
         `REPORT_S` old.
         """
-        rows = client.table(STATUS_TABLE).scan(report_prefix("provider"), linearizable=False)
+        rows = paged_scan(client.table(STATUS_TABLE), report_prefix("provider"), linearizable=False)
         reports = [*[PusherReport.decode(row.value) async for row in rows], *(meter.report for meter in self)]
         return {report.name for report in reports if report and report.working_until > self._now() - 2 * REPORT_S}
 
@@ -170,7 +171,7 @@ class Meters:
 
     async def _delete_old(self, client: Client) -> None:
         table, oldest_ns = client.table(STATUS_TABLE), (self._now() - REPORT_AGE_S_MAX) * 1e9
-        keys = [row.key async for row in table.scan(linearizable=False) if row.timestamp < oldest_ns]
+        keys = [row.key async for row in paged_scan(table, linearizable=False) if row.timestamp < oldest_ns]
         for at in range(0, len(keys), 1_000):
             async with client.batch() as batch:
                 for key in keys[at : at + 1_000]:

@@ -19,6 +19,7 @@ from typing import Any
 import trio
 
 from lanyinglog.client.push.providers import read_kinds
+from lanyinglog.client.tables.paging import paged_scan
 from lanyinglog.errors import BadRequest, ConfigError, UnknownGroup
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.format.routes import MAIN
@@ -133,7 +134,7 @@ class ProviderSupervisor:
 
     async def _reconcile(self, *, is_news: bool) -> None:
         """Starts and stops senders. ``is_news``: the file has changed, or this pusher has just started."""
-        rows = announcements([row async for row in self._table.scan(PROVIDER_PREFIX, linearizable=True)])
+        rows = announcements([row async for row in paged_scan(self._table, PROVIDER_PREFIX, linearizable=True)])
         wanted: dict[str, Provider] = {}
         news: _Rows = {}
         flaws = list(self._flaws)

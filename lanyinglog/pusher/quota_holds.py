@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 import trio
 
+from lanyinglog.client.tables.paging import paged_get, paged_scan
 from lanyinglog.push.names import SETUP_TABLE, category_key
 from lanyinglog.push.notifications.categories import vendor_settings
 from lanyinglog.push.providers.base import PushContent, SendResult, Verdict
@@ -60,10 +61,12 @@ class QuotaHolds:
         settings than when it was refused.
         """
         client = self._context.client
-        rows = [row async for row in client.table(STATUS_TABLE).scan(quota_prefix(self._provider), linearizable=True)]
+        rows = [
+            row async for row in paged_scan(client.table(STATUS_TABLE), quota_prefix(self._provider), linearizable=True)
+        ]
         quotas = spent_quotas(rows, self._context.now())
         keys = {category_key(quota.category) for quota in quotas if quota.category}
-        setup = await client.table(SETUP_TABLE).get_many(keys, linearizable=True) if keys else {}
+        setup = await paged_get(client.table(SETUP_TABLE), keys, linearizable=True) if keys else {}
         ended = [
             quota
             for quota in quotas

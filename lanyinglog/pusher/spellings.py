@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from urllib.parse import unquote
 
 from lanyinglog.client.client import Client
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.format.tables import Change, Row
 from lanyinglog.push.names import SETUP_TABLE, TOKENS_TABLE, USERS_TABLE
 from lanyinglog.push.notifications.owners import put_shared_row, shared_key
@@ -51,7 +52,7 @@ async def _migrate(client: Client, rows: Iterable[Row]) -> None:
             latest[key] = device, user
     if not latest:
         return
-    shared, changes = await client.table(TOKENS_TABLE).get_many(latest, linearizable=True), Changes()
+    shared, changes = await paged_get(client.table(TOKENS_TABLE), latest, linearizable=True), Changes()
     for device, user in latest.values():
         put_shared_row(changes, shared, device, user)
     if changes.bytes:

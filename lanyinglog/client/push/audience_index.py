@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_scan
 from lanyinglog.errors import LanyingError
 from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import table_topic
@@ -37,7 +38,7 @@ async def audiences_by_user(
         if seq is None:
             return None
         for key, user in keys.items():
-            found[user] = {row.key.partition(".")[2] async for row in index.scan(f"{key}.", linearizable=False)}
+            found[user] = {row.key.partition(".")[2] async for row in paged_scan(index, f"{key}.", linearizable=False)}
         if (changed := await _changed_after(client, seq)) is None:
             return None
     except LanyingError:  # the node has no leader, or the key lacks a right

@@ -10,6 +10,7 @@ import anyio.lowlevel
 from lanyinglog.client.push.audience_index import audiences_of
 from lanyinglog.client.push.log_access import LogAccess, first_rows
 from lanyinglog.client.push.members import read_page
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.errors import BadRequest, UnknownAudience
 from lanyinglog.format import tables
 from lanyinglog.format.tables import PAGE_ROWS_MAX
@@ -74,7 +75,7 @@ class Audiences:
             await self._client.table(MEMBERS_TABLE)._announce("audience_replace", audience)
         for at in range(0, len(keys), PAGE_ROWS_MAX):
             part = keys[at : at + PAGE_ROWS_MAX]
-            stored = await self._client.table(MEMBERS_TABLE).get_many(part, linearizable=True)
+            stored = await paged_get(self._client.table(MEMBERS_TABLE), part, linearizable=True)
             values = {key: member_value(scores[key], stored.get(key)) for key in part}
             if puts := [tables.put(MEMBERS_TABLE, key, value) for key, value in values.items() if value is not None]:
                 await self._client.publish_batch(puts)
@@ -86,7 +87,7 @@ class Audiences:
         """Removes ``users``. Returns how many of them were members."""
         keys, removed = list(await _scores_by_key(check_audience(audience), users)), 0
         for at in range(0, len(keys), PAGE_ROWS_MAX):
-            rows = await self._client.table(MEMBERS_TABLE).get_many(keys[at : at + PAGE_ROWS_MAX], linearizable=True)
+            rows = await paged_get(self._client.table(MEMBERS_TABLE), keys[at : at + PAGE_ROWS_MAX], linearizable=True)
             removed += await self._delete(list(rows))
         return removed
 
@@ -169,7 +170,7 @@ async def leave_all_audiences(client: LogAccess, user: str) -> None:
     """Removes ``user`` from every audience. Without an index, it costs one read for each."""
     own = await audiences_of(client, user, linearizable=True)
     keys = [member_key(audience, user) for audience in (await audience_names(client) if own is None else own)]
-    found = list(await client.table(MEMBERS_TABLE).get_many(keys, linearizable=False))
+    found = list(await paged_get(client.table(MEMBERS_TABLE), keys, linearizable=False))
     for at in range(0, len(found), PAGE_ROWS_MAX):
         await client.publish_batch([tables.delete(MEMBERS_TABLE, key) for key in found[at : at + PAGE_ROWS_MAX]])
 

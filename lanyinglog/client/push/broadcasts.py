@@ -16,6 +16,7 @@ from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.members import find_member, read_category, read_members
 from lanyinglog.client.push.suspensions import read_profile
 from lanyinglog.client.push.templates import check_renderable
+from lanyinglog.client.tables.paging import paged_get, paged_scan
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, Forbidden, LanyingError, UnknownBroadcast
 from lanyinglog.format import tables
@@ -156,8 +157,8 @@ class Broadcasts:
         if type(limit) is not int or not 1 <= limit <= LISTED_MAX:
             raise BadRequest(f"limit must be 1 to {LISTED_MAX}, not {limit!r:.99}")
         setup, prefix = self._client.table(SETUP_TABLE), broadcast_key("")
-        ids = deque([row.key.removeprefix(prefix) async for row in setup.scan(prefix, linearizable=True)], limit)
-        rows = await setup.get_many([key for id in ids for key in setup_keys(id)], linearizable=False)
+        ids = deque([row.key.removeprefix(prefix) async for row in paged_scan(setup, prefix, linearizable=True)], limit)
+        rows = await paged_get(setup, [key for id in ids for key in setup_keys(id)], linearizable=False)
         return [BroadcastInfo.of(run) for id in reversed(ids) if (run := BroadcastRun.of(id, rows))]
 
     async def lift(self) -> LiftReport:
@@ -194,7 +195,7 @@ class Broadcasts:
         return await self.info(id)
 
     async def _run(self, id: str) -> BroadcastRun:
-        rows = await self._client.table(SETUP_TABLE).get_many(setup_keys(check_id(id)), linearizable=True)
+        rows = await paged_get(self._client.table(SETUP_TABLE), setup_keys(check_id(id)), linearizable=True)
         if (run := BroadcastRun.of(id, rows)) is None:
             raise UnknownBroadcast(f"there is no broadcast {id}")
         return run
@@ -223,7 +224,7 @@ async def steps_after_release(client: LogAccess, id: str, steps: Sequence[Step])
     """For ``why``: ``steps`` with what the counts of the broadcast ``id`` add, and whether it is a broadcast."""
     run = None
     with suppress(Forbidden):  # the right to read a user does not include broadcasts
-        run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id), linearizable=False))
+        run = BroadcastRun.of(id, await paged_get(client.table(SETUP_TABLE), setup_keys(id), linearizable=False))
     return with_counts(run, steps) if run else list(steps), run is not None
 
 
@@ -231,7 +232,7 @@ async def steps_before_release(client: LogAccess, user: str, id: str) -> list[St
     """Returns the step that tells ``why`` what keeps the broadcast ``id`` from ``user``, about whom the limiter has
     decided nothing. The list is empty if ``id`` is no broadcast.
     """
-    run = BroadcastRun.of(id, await client.table(SETUP_TABLE).get_many(setup_keys(id), linearizable=False))
+    run = BroadcastRun.of(id, await paged_get(client.table(SETUP_TABLE), setup_keys(id), linearizable=False))
     if run is None:
         return []
     audience, now = run.broadcast.audience, time.time()

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.providers import kind_of
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, Conflict
 from lanyinglog.format.conditions import Condition
@@ -62,7 +63,7 @@ async def _remove(client: LogAccess, name: str, may_end_opt_in: bool) -> bool:
 
 async def _change(client: LogAccess, name: str, rules: Mapping[str, Any]) -> Category:
     setup, key = client.table(SETUP_TABLE), category_key(name)
-    rows = await setup.get_many([key, *STRICTNESS_KEYS], linearizable=True)
+    rows = await paged_get(setup, [key, *STRICTNESS_KEYS], linearizable=True)
     before = parse_row(rows.get(key), Category.from_json) or Category(name)
     category = before.changed(rules)
     for provider, settings in category.vendor.items():

@@ -8,6 +8,7 @@ from contextlib import suppress
 import anyio
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, LanyingError
 from lanyinglog.push.names import SETUP_TABLE, STRICT_CATEGORIES_KEY, category_key, category_keys
@@ -43,7 +44,7 @@ async def _find_unset(client: LogAccess, names: Collection[str]) -> tuple[list[s
     if names:
         with suppress(LanyingError), anyio.move_on_after(CHECK_S_MAX):
             for linearizable in (False, True):  # this node may not have seen a new category yet
-                rows = await client.table(SETUP_TABLE).get_many(category_keys(*names), linearizable=linearizable)
+                rows = await paged_get(client.table(SETUP_TABLE), category_keys(*names), linearizable=linearizable)
                 if not (unset := sorted(name for name in names if category_key(name) not in rows)):
                     break
             return unset, STRICT_CATEGORIES_KEY in rows

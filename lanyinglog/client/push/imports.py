@@ -11,6 +11,7 @@ import anyio
 
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.providers import read_kinds
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.errors import BadRequest, Conflict, Unavailable
 from lanyinglog.format.conditions import Condition
 from lanyinglog.push.names import TOKENS_TABLE, USERS_TABLE, profile_key
@@ -109,7 +110,7 @@ async def _publish(
 
 async def _without_owner(client: LogAccess, devices: Sequence[ImportedDevice]) -> list[ImportedDevice]:
     keys = [owner_keys(device.provider, device.token) for device in devices]
-    owned = (await client.table(TOKENS_TABLE).get_many(set().union(*keys), linearizable=True)).keys()
+    owned = (await paged_get(client.table(TOKENS_TABLE), set().union(*keys), linearizable=True)).keys()
     return [device for device, its_keys in zip(devices, keys, strict=True) if owned.isdisjoint(its_keys)]
 
 

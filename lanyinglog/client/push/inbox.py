@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from lanyinglog.client.push.audience_index import FEW_AUDIENCES, audiences_by_user
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_get, paged_scan
 from lanyinglog.format.notifications import notification_id, user_key
 from lanyinglog.format.tables import Row
 from lanyinglog.push import names
@@ -34,7 +35,7 @@ async def read_inbox(client: LogAccess, user: str, now: float, *, min_seq: int =
     inbox = client.table(names.INBOX_TABLE)
     own = [
         entry
-        async for row in inbox.scan(inbox_prefix(user), linearizable=False, min_seq=min_seq)
+        async for row in paged_scan(inbox, inbox_prefix(user), linearizable=False, min_seq=min_seq)
         if (entry := entry_of(row))
     ]
     shared = (await _read_broadcasts(client, [user]))[user]
@@ -58,8 +59,8 @@ async def unread_ids(client: LogAccess, users: Collection[str], now: float, *, m
 
     The number of requests is that for one user. Among many audiences, each user also costs a read of their index.
     """
-    rows = await client.table(names.USERS_TABLE).get_many(
-        map(names.index_key, users), linearizable=False, min_seq=min_seq
+    rows = await paged_get(
+        client.table(names.USERS_TABLE), map(names.index_key, users), linearizable=False, min_seq=min_seq
     )
     found = await _read_broadcasts(client, users)
     return {user: index_of(rows.get(names.index_key(user))).unread_ids(found[user], now) for user in users}
@@ -121,12 +122,14 @@ async def _broadcasts_by_user(
         user: audiences.keys() if indexed is None else audiences.keys() & {ALL, *indexed[user]} for user in users
     }
     keys = {f"{audience}{suffixes[user]}" for user in users for audience in possible[user]}
-    members = await client.table(names.MEMBERS_TABLE).get_many(keys, linearizable=False)
+    members = await paged_get(client.table(names.MEMBERS_TABLE), keys, linearizable=False)
     # A broadcast's id is the time at which it began, also for a scheduled one.
     first_ids = {key: notification_id(joined_at(row)) for key, row in members.items()}
     if ALL in audiences:
-        rows = await client.table(names.USERS_TABLE).get_many(
-            [*map(names.profile_key, users), *map(names.index_key, users)], linearizable=False
+        rows = await paged_get(
+            client.table(names.USERS_TABLE),
+            [*map(names.profile_key, users), *map(names.index_key, users)],
+            linearizable=False,
         )
         first_ids.update((ALL + suffixes[user], "") for user in users if is_known(user, rows))
     found: dict[str, list[InboxEntry]] = {user: [] for user in users}
@@ -139,8 +142,8 @@ async def _broadcasts_by_user(
     if not personal:
         return found
     categories = {name for entry in personal if (name := entry.notification.category)}
-    setup = await client.table(names.SETUP_TABLE).get_many(names.category_keys(*categories), linearizable=False)
-    profiles = await client.table(names.USERS_TABLE).get_many(map(names.profile_key, users), linearizable=False)
+    setup = await paged_get(client.table(names.SETUP_TABLE), names.category_keys(*categories), linearizable=False)
+    profiles = await paged_get(client.table(names.USERS_TABLE), map(names.profile_key, users), linearizable=False)
     for user, own in found.items():
         profile = profile_of(profiles.get(names.profile_key(user)))
         found[user] = [

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.format.notifications import user_key
 from lanyinglog.format.tables import PAGE_ROWS_MAX
 from lanyinglog.push.audiences import ALL, is_known, known_users, member_key, member_of, member_prefix
@@ -43,7 +44,7 @@ async def read_pages(client: LogAccess, audience: str) -> AsyncIterator[list[Lis
 
 async def find_member(client: LogAccess, audience: str, user: str) -> Listed | None:
     if audience == ALL:
-        rows = await client.table(USERS_TABLE).get_many([profile_key(user), index_key(user)], linearizable=False)
+        rows = await paged_get(client.table(USERS_TABLE), [profile_key(user), index_key(user)], linearizable=False)
         return (user, None) if is_known(user, rows) else None
     row = await client.table(MEMBERS_TABLE).get(member_key(audience, user), linearizable=False)
     return None if row is None else member_of(row)
@@ -55,8 +56,8 @@ async def read_members(client: LogAccess, broadcast: Broadcast, listed: Sequence
     """
     users = [user for user, _ in listed]
     preferences = await read_preferences(client, users if broadcast.needs_survey or broadcast.has_trial else ())
-    visits = await client.table(VISITS_TABLE).get_many(
-        map(user_key, users if broadcast.needs_survey else ()), linearizable=False
+    visits = await paged_get(
+        client.table(VISITS_TABLE), map(user_key, users if broadcast.needs_survey else ()), linearizable=False
     )
     return [
         AudienceMember(user, score, preferences.get(user, NO_PREFERENCES), visits_of(visits.get(user_key(user))))
@@ -66,7 +67,7 @@ async def read_members(client: LogAccess, broadcast: Broadcast, listed: Sequence
 
 async def read_preferences(client: LogAccess, users: Sequence[str]) -> dict[str, Preferences]:
     """Returns the preferences of each of ``users``. It does not parse the devices, which are most of a profile."""
-    rows = await client.table(USERS_TABLE).get_many(map(profile_key, users), linearizable=False)
+    rows = await paged_get(client.table(USERS_TABLE), map(profile_key, users), linearizable=False)
     return {
         user: parse_row(rows.get(profile_key(user)), lambda value: NO_PREFERENCES.updated(value["preferences"]))
         or NO_PREFERENCES
@@ -79,5 +80,5 @@ async def read_category(client: LogAccess, broadcast: Broadcast) -> Category | N
     return (
         None
         if name is None
-        else category_in(await client.table(SETUP_TABLE).get_many(category_keys(name), linearizable=False), name)
+        else category_in(await paged_get(client.table(SETUP_TABLE), category_keys(name), linearizable=False), name)
     )

@@ -11,6 +11,7 @@ from typing import Any
 import anyio
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_scan
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.push.names import SETUP_TABLE
 from lanyinglog.push.notifications.profiles import check_provider
@@ -33,7 +34,7 @@ async def web_push_key(client: LogAccess, provider: str = "webpush", *, wait_s: 
 
 async def read_kinds(client: LogAccess) -> dict[str, str]:
     """The kinds of the named providers, by name."""
-    return kinds_in([row async for row in client.table(SETUP_TABLE).scan(KIND_PREFIX, linearizable=False)])
+    return kinds_in([row async for row in paged_scan(client.table(SETUP_TABLE), KIND_PREFIX, linearizable=False)])
 
 
 async def announced_kinds(client: LogAccess) -> dict[str, str]:
@@ -82,7 +83,7 @@ async def _announced(
     table, wait_s = client.table(SETUP_TABLE), PUSHER_WAIT_S if wait_s is None else wait_s
     deadline = anyio.current_time() + wait_s
     while True:
-        rows = announcements([row async for row in table.scan(PROVIDER_PREFIX, linearizable=False)])
+        rows = announcements([row async for row in paged_scan(table, PROVIDER_PREFIX, linearizable=False)])
         found = {name: row for name, row in rows.items() if not row.get("removed")}
         if is_enough(found):
             return found

@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_scan
 from lanyinglog.push.notifications.explanations import QUEUED
 from lanyinglog.push.notifications.history import Step
 from lanyinglog.push.notifications.inbox import InboxEntry
@@ -25,6 +26,8 @@ async def steps_for_quotas(client: LogAccess, entry: InboxEntry, profile: Profil
     providers = {device.provider for device in profile.devices.values()} - {step.provider for step in steps}
     table, scope = client.table(STATUS_TABLE), quota_scope(shown.category, broadcast=True)
     rows = [
-        row for provider in sorted(providers) async for row in table.scan(quota_prefix(provider), linearizable=False)
+        row
+        for provider in sorted(providers)
+        async for row in paged_scan(table, quota_prefix(provider), linearizable=False)
     ]
     return [quota.step(now, profile.preferences.zone) for quota in spent_quotas(rows, now) if quota.scope == scope]

@@ -6,6 +6,7 @@ import time
 from contextlib import suppress
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_scan
 from lanyinglog.errors import Forbidden
 from lanyinglog.push.notifications.explanations import Explanation
 from lanyinglog.push.notifications.history import DEVICE_DIGITS
@@ -20,7 +21,7 @@ async def read_status(client: LogAccess, kind: str | None = None, name: str | No
 
     The kinds are ``webhook``, ``provider`` and ``component``. Reports are a few seconds old.
     """
-    rows = [row async for row in client.table(STATUS_TABLE).scan(report_prefix(kind, name), linearizable=False)]
+    rows = [row async for row in paged_scan(client.table(STATUS_TABLE), report_prefix(kind, name), linearizable=False)]
     return merge(rows, time.time())
 
 

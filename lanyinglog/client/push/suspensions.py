@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.format.notifications import compact_json
 from lanyinglog.format.tables import Row
 from lanyinglog.push.names import SETUP_TABLE, USERS_TABLE, profile_key
@@ -19,7 +20,7 @@ from lanyinglog.push.providers.rows import FINGERPRINT, announcements, provider_
 
 
 async def read_profile(client: LogAccess, user: str) -> Profile:
-    rows = await client.table(USERS_TABLE).get_many([key := profile_key(user)], linearizable=False)
+    rows = await paged_get(client.table(USERS_TABLE), [key := profile_key(user)], linearizable=False)
     return profile_of((await with_devices_resumed(client, rows)).get(key))
 
 
@@ -33,7 +34,7 @@ async def with_devices_resumed(client: LogAccess, rows: Mapping[str, Row], *, mi
         return result
     keys = {provider_key(device.provider) for profile in profiles.values() for device in profile.devices.values()}
     announced = announcements(
-        (await client.table(SETUP_TABLE).get_many(keys, linearizable=False, min_seq=min_seq)).values()
+        (await paged_get(client.table(SETUP_TABLE), keys, linearizable=False, min_seq=min_seq)).values()
     )
     for key, profile in profiles.items():
         for device in list(profile.devices.values()):

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from lanyinglog.client.push.log_access import LogAccess
+from lanyinglog.client.tables.paging import paged_get, paged_scan
 from lanyinglog.client.tables.table import Table
 from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, Conflict
@@ -83,7 +84,7 @@ class Templates:
 
     async def list(self) -> Sequence[Template]:
         """All templates, by name."""
-        rows = self._setup.scan(TEMPLATE_PREFIX, linearizable=True)
+        rows = paged_scan(self._setup, TEMPLATE_PREFIX, linearizable=True)
         return [template async for row in rows if (template := template_of(row))]
 
     async def remove(self, name: str) -> bool:
@@ -127,7 +128,7 @@ async def check_renderable(client: LogAccess, notifications: Iterable[Notificati
         (notification.template, notification) for notification in notifications if notification.template is not None
     ]
     if named:
-        setup = await client.table(SETUP_TABLE).get_many({template_key(name) for name, _ in named}, linearizable=True)
+        setup = await paged_get(client.table(SETUP_TABLE), {template_key(name) for name, _ in named}, linearizable=True)
         for name, notification in named:
             if (template := template_in(setup, name)) is None:
                 raise BadRequest(f"there is no template {name}")

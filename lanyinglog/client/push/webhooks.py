@@ -20,6 +20,7 @@ from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.status import read_status
 from lanyinglog.client.requests.operations import in_each
+from lanyinglog.client.tables.paging import paged_get, paged_scan
 from lanyinglog.errors import (
     BadRequest,
     ConfigError,
@@ -324,9 +325,11 @@ class Webhooks:
         if seq is not None and (type(seq) is not int or seq < 1):
             raise BadRequest(f"seq must be that of a message, not {seq!r:.99}")
         await self._known(name)
-        rows = self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(name), linearizable=False)
+        rows = paged_scan(self._client.table(ATTEMPTS_TABLE), attempts_prefix(name), linearizable=False)
         found = recent([attempt async for row in rows if (attempt := DeliveryAttempt.decode(row.value))])
-        async for row in self._client.table(STATUS_TABLE).scan(report_prefix("webhook", name), linearizable=False):
+        async for row in paged_scan(
+            self._client.table(STATUS_TABLE), report_prefix("webhook", name), linearizable=False
+        ):
             found += report.attempts if (report := PusherReport.decode(row.value)) else ()
         wanted = [attempt for attempt in found if seq in (None, attempt.seq) and log in (None, attempt.log)]
         return sorted(wanted, key=lambda attempt: attempt.time, reverse=True)
@@ -377,7 +380,7 @@ class Webhooks:
         await self._client.publish_batch([*await self._deletes(name), webhook_event("removed", name)])
 
     async def _endpoints(self) -> dict[str, Endpoint]:
-        return endpoints_in([row async for row in self._client.table(WEBHOOKS_TABLE).scan(linearizable=True)])
+        return endpoints_in([row async for row in paged_scan(self._client.table(WEBHOOKS_TABLE), linearizable=True)])
 
     async def _known(self, name: str) -> Endpoint:
         endpoint = await read_endpoint(self._client, check_name(name))
@@ -403,7 +406,8 @@ class Webhooks:
     async def _deletes(self, name: str) -> builtins.list[Change]:
         reports = await self._client.table(STATUS_TABLE).page(report_prefix("webhook", name), linearizable=False)
         attempts = [
-            row.key async for row in self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(name), linearizable=False)
+            row.key
+            async for row in paged_scan(self._client.table(ATTEMPTS_TABLE), attempts_prefix(name), linearizable=False)
         ]
         return [
             *(tables.delete(ATTEMPTS_TABLE, key) for key in attempts),
@@ -439,7 +443,7 @@ def _ack_timeout_s(request_timeout: Duration | None) -> int:
 
 
 async def read_endpoint(client: LogAccess, name: str) -> Endpoint | None:
-    rows = await client.table(WEBHOOKS_TABLE).get_many(keys_of(name), linearizable=True)
+    rows = await paged_get(client.table(WEBHOOKS_TABLE), keys_of(name), linearizable=True)
     return endpoints_in(rows.values()).get(name)
 
 

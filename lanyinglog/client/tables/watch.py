@@ -74,6 +74,14 @@ class ScanProgress:
         """Whether ``change`` is newer than the page that covered its key. Text sorts as its UTF-8 does."""
         return change.seq > self.seqs[bisect_left(self._last_keys, change.key)]
 
+    def cursor_of_changes(self, table: str, prefix: str, *, until: int | None) -> Cursor:
+        """A cursor for the changes since the first page. A restore lowers its ``until``."""
+        start = Start(Origin.SEQ, self.seqs[0] + 1)
+        cursor = Cursor([table_topic(table)], start, until=until, lineage=self.lineage, key_prefix=prefix)
+        cursor.continue_after(self.seqs[0])  # so it need not begin, and the connection outlasts a cancelled call
+        cursor.ends_with_log = True
+        return cursor
+
 
 class Watch(AsyncWithOnly):
     """A table's current rows, and then each change, as `Row` values. Created by `Table.watch`.
@@ -209,17 +217,8 @@ class Watch(AsyncWithOnly):
             self._has_caught_up, cursor.until = True, None
 
     async def _subscribe(self) -> tuple[LogSubscription, Cursor]:
-        seqs = self._scan.seqs
-        until = None if self._has_caught_up else seqs[-1]
-        cursor = Cursor(
-            [table_topic(self._table)],
-            Start(Origin.SEQ, seqs[0] + 1),
-            until=until,
-            lineage=self._scan.lineage,
-            key_prefix=self._prefix,
-        )
-        cursor.continue_after(seqs[0])  # so it need not begin, and the connection outlasts a cancelled call
-        cursor.ends_with_log = True  # so a restore lowers ``until``
+        until = None if self._has_caught_up else self._scan.seqs[-1]
+        cursor = self._scan.cursor_of_changes(self._table, self._prefix, until=until)
         self._changes = LogSubscription(self._servers, self._tasks, cursor, timeout=self._timeout), cursor
         return self._changes
 

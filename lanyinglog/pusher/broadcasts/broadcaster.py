@@ -18,6 +18,7 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.push.log_access import first_rows
 from lanyinglog.client.push.members import read_category, read_members, read_page, read_pages
+from lanyinglog.client.tables.paging import paged_get, paged_scan
 from lanyinglog.format.notifications import check_id, created_at, user_key
 from lanyinglog.push.broadcasts import assignment
 from lanyinglog.push.broadcasts.broadcast import (
@@ -93,7 +94,7 @@ class Broadcaster:
         is_new = message["type"] in ("start", "schedule")
         id = message["broadcast"].id_for(job.timestamp) if is_new else message["id"]
         # Another pusher may have taken the last step. Later reads of this client are at least as new as this one.
-        setup = await self._client.table(SETUP_TABLE).get_many(setup_keys(id), linearizable=True)
+        setup = await paged_get(self._client.table(SETUP_TABLE), setup_keys(id), linearizable=True)
         run = BroadcastRun.of(id, setup)
         if is_new and run is not None and run.progress.step:
             pass  # the group has been moved back
@@ -119,8 +120,8 @@ class Broadcaster:
                 await self._client.table(SETUP_TABLE).get(template_key(first.template), linearizable=False)
             )
         if first.collapse is not None and not first.silent:
-            rows = self._client.table(INBOX_TABLE).scan(
-                audience_inbox_key(run.broadcast.audience, ""), linearizable=False
+            rows = paged_scan(
+                self._client.table(INBOX_TABLE), audience_inbox_key(run.broadcast.audience, ""), linearizable=False
             )
             run.replace_older(changes, [entry async for row in rows if (entry := entry_of(row))], self._now())
         run.start(changes, self._now(), template)
@@ -199,7 +200,7 @@ class Broadcaster:
     async def _outcomes(self, users: Sequence[str]) -> OutcomeRows:
         if not users:
             return OutcomeRows({}, None)
-        rows = await self._client.table(OUTCOMES_TABLE).get_many(map(user_key, users), linearizable=False)
+        rows = await paged_get(self._client.table(OUTCOMES_TABLE), map(user_key, users), linearizable=False)
         return OutcomeRows(rows, await self._client.table(SETUP_TABLE).get(LIFT_KEY, linearizable=False))
 
     async def _finish(self, run: BroadcastRun, changes: Changes) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.push.members import read_preferences
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.format.notifications import user_key
 from lanyinglog.push.broadcasts.broadcast import OUTCOMES_TABLE, broadcaster_message
 from lanyinglog.push.broadcasts.visits import VISITS_GROUP, VISITS_TABLE, count_visits
@@ -41,14 +42,14 @@ async def _count(client: Client, jobs: Sequence[Job], changes: Changes) -> int:
             changes.event("message_malformed", topic=job.topic, seq=job.seq, reason=flaw_of(error))
     if forgotten:
         await _forget(client, sorted(forgotten), changes)
-    rows = await client.table(VISITS_TABLE).get_many(map(user_key, times.keys() - forgotten), linearizable=True)
+    rows = await paged_get(client.table(VISITS_TABLE), map(user_key, times.keys() - forgotten), linearizable=True)
     for user, preferences in (await read_preferences(client, list(times))).items():
         count_visits(changes, user, preferences, rows.get(user_key(user)), times[user])
     return len(jobs)
 
 
 async def _forget(client: Client, users: Sequence[str], changes: Changes) -> None:
-    outcomes = await client.table(OUTCOMES_TABLE).get_many(map(user_key, users), linearizable=False)
+    outcomes = await paged_get(client.table(OUTCOMES_TABLE), map(user_key, users), linearizable=False)
     for user in users:
         changes.delete(VISITS_TABLE, user_key(user))
         if user_key(user) in outcomes:

@@ -19,6 +19,7 @@ from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.worker import Jobs
 from lanyinglog.client.push.status import read_status
 from lanyinglog.client.push.webhooks import read_endpoint, read_headers, read_secrets
+from lanyinglog.client.tables.paging import paged_scan
 from lanyinglog.errors import ConfigError, LanyingError, Unavailable, UnknownGroup, UnknownLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.per_log import in_log
@@ -321,7 +322,9 @@ class WebhookDelivery:
 
     async def _count_failing_time(self) -> float:
         """Advances ``failing_s``, and returns when the problem began. Both span all pushers, and their restarts."""
-        rows = self._context.client.table(STATUS_TABLE).scan(report_prefix("webhook", self._name), linearizable=False)
+        rows = paged_scan(
+            self._context.client.table(STATUS_TABLE), report_prefix("webhook", self._name), linearizable=False
+        )
         reports = [report async for row in rows if (report := PusherReport.decode(row.value)) is not None]
         own, now = self.meter.report, self._context.now()
         own.failing_s += min(max(0, now - self._failed_at), UNTRIED_S_MAX)

@@ -9,6 +9,7 @@ import structlog
 import trio
 
 from lanyinglog.client.client import Client
+from lanyinglog.client.tables.paging import paged_scan
 from lanyinglog.errors import LanyingError
 from lanyinglog.format import tables
 from lanyinglog.push.webhooks.attempts import (
@@ -78,7 +79,7 @@ class AttemptHistory:
             self._uncleaned = 0
 
     async def _clean(self) -> None:
-        rows = self._client.table(ATTEMPTS_TABLE).scan(attempts_prefix(self._report.name), linearizable=False)
+        rows = paged_scan(self._client.table(ATTEMPTS_TABLE), attempts_prefix(self._report.name), linearizable=False)
         stored = {row.key: DeliveryAttempt.decode(row.value) async for row in rows}
         kept = set(recent(filter(None, stored.values())))
         old = [tables.delete(ATTEMPTS_TABLE, key) for key, attempt in stored.items() if attempt not in kept]
