@@ -53,7 +53,7 @@ export interface RowQuery {
 /** One attempt at a read, which must be as new as the message `seenSeq`, and with `linearizable` as the leader. */
 type Ask<T> = (conn: NodeConnection, seenSeq: number, linearizable?: true) => Promise<T>
 /** The rows of some keys. Unless `after` is null, the keys beyond it are not read yet. */
-type Found = Omit<RowPage, "seq">
+type Found = RowPage & { eras: Lineage }
 type Get = [keys: string[], resolve: (found: Found) => void, reject: (error: unknown) => void]
 type WireRow = [key: string, value: Uint8Array, seq: number, timestamp: bigint, headers: Headers]
 
@@ -106,10 +106,13 @@ export class RowReader {
       const some = gets.slice(first, at)
       const isMerged = some.length > 1
       const ask: Ask<Found> = (conn, seq, linearizable) =>
-        this._ask(conn, { ...query, keys }, seq, linearizable).catch((error) => {
-          if (!isMerged || !(isPermanent(error) || error.code === "store")) throw error
-          return { rows: [], after: "" } // one key may be the cause, so each get goes again alone
-        })
+        this._ask(conn, { ...query, keys }, seq, linearizable).then(
+          (page) => ({ ...page, eras: conn.lineage }),
+          (error) => {
+            if (!isMerged || !(isPermanent(error) || error.code === "store")) throw error
+            return { rows: [], seq: 0, after: "", eras: [] } // one key may be the cause, so each get goes again alone
+          },
+        )
       this.read(timeout, ask).then(
         (found) => {
           if (!isMerged) return some[0][1](found)
@@ -272,7 +275,7 @@ export class RowReader {
 }
 
 /** Gives each of `gets` its rows, if the reply to their shared request covers all its keys. Returns the others. */
-function shareOut({ rows, after }: Found, gets: Get[]): Get[] {
+function shareOut({ rows, seq, after, eras }: Found, gets: Get[]): Get[] {
   const byKey = new Map(rows.map((row) => [row.key, row]))
   const taken = new Set<Row>()
   return gets.filter(([keys, resolve]) => {
@@ -286,6 +289,6 @@ function shareOut({ rows, after }: Found, gets: Get[]): Get[] {
       taken.add(row)
       own.push(row)
     }
-    resolve({ rows: own, after: null })
+    resolve({ rows: own, seq, after: null, eras })
   })
 }

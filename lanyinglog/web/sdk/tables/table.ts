@@ -1,5 +1,6 @@
 /** `Table`: the newest value for each key. Changes are published like messages, and any node answers reads. */
 import { type Draft, type Payload, keptHeaders } from "../batch.js"
+import { lastOf } from "../codec.js"
 import { type Condition, conditionOf, incrementOf } from "../conditions.js"
 import { Kind } from "../network/connection.js"
 import { HAS_BEGUN, Need, type Servers, hasBegun, isPermanent } from "../network/discovery.js"
@@ -17,6 +18,7 @@ import {
   compareKeys,
   tableTopic,
 } from "../rows.js"
+import { type ReadResult, atOneSeq } from "./snapshot.js"
 import type { RowUpdates } from "./updates.js"
 import { Watch, type WatchOptions } from "./watch.js"
 
@@ -174,22 +176,26 @@ export class Table {
   }
 
   /**
-   * Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. Concurrent
-   * calls share requests, also with `get`.
+   * Returns the rows of those `keys` that have one, all as of one seq. Beyond 1,000 keys or 256 KiB it works as `scan`
+   * does, and has the same errors. Concurrent calls share requests, also with `get`.
    */
   async getMany(keys: Iterable<string>, options: ReadOptions = {}): Promise<Map<string, Row>> {
-    const left = Array.from(new Set(checkList("keys", keys)), (key) => checkKey(key)).sort(compareKeys)
-    return this._read(options, async (reader, minSeq, timeout) => {
-      const found = new Map<string, Row>()
-      while (left.length) {
-        const some = left.slice(0, ROWS_MAX)
-        const { rows, after } = await reader.get(this.name, some, minSeq, timeout)
-        for (const row of rows) found.set(row.key, row)
-        left.splice(0, some.filter((key) => after === null || compareKeys(key, after) <= 0).length || some.length)
-        reader = this._readers._causal // which reads nothing older than the first part
+    const wanted = Array.from(new Set(checkList("keys", keys)), (key) => checkKey(key)).sort(compareKeys)
+    const rows = await this._read(options, async (firstReader, minSeq, timeout) => {
+      if (!wanted.length) return []
+      let covered = 0 // how many of the keys have been read
+      const readNext = async (reader: RowReader): Promise<ReadResult> => {
+        const some = wanted.slice(covered, covered + ROWS_MAX)
+        const { rows, seq, after, eras } = await reader.get(this.name, some, minSeq, timeout)
+        covered += some.filter((key) => after === null || compareKeys(key, after) <= 0).length || some.length
+        return [{ rows, seq, after: covered < wanted.length ? wanted[covered - 1] : null }, eras]
       }
-      return found
+      const first = await readNext(firstReader)
+      if (first[0].after === null) return first[0].rows
+      const selection = { table: this.name, prefix: commonPrefix(wanted[0], lastOf(wanted)!), keys: new Set(wanted) }
+      return atOneSeq(this._servers, selection, first, () => readNext(this._readers._causal), timeout)
     })
+    return new Map(rows.map((row) => [row.key, row]))
   }
 
   /** Returns up to `limit` rows whose keys begin with `prefix`. Unless its `after` is null, pass that to continue. */
@@ -207,15 +213,20 @@ export class Table {
     return page
   }
 
-  /** Yields the rows whose keys begin with `prefix`, sorted by key. A later page may be as of a later seq. */
+  /**
+   * Yields the rows whose keys begin with `prefix`, sorted by key, all as of one seq. It reads all rows before it yields
+   * the first, and throws `bad_request` if they take more than 256 MiB. To stream them, use `page`. It throws `trimmed`
+   * or `rewound` if retention or a restore removes changes that were made during the scan.
+   */
   async *scan(prefix = "", options: ReadOptions = {}): AsyncGenerator<Row, void, undefined> {
-    for (let { rows, after } = await this.page(prefix, options); ;) {
-      yield* rows
-      if (after === null) return
+    const selection = { table: this.name, prefix: checkKey(prefix, 0) }
+    yield* await this._read(options, async (reader, minSeq, timeout) => {
+      const first = await reader.readPage({ ...selection, after: null, minSeq }, timeout)
+      if (first[0].after === null) return first[0].rows
       // A causal read is no older than the first page.
-      const next = { after, linearizable: false, timeout: options.timeout, [HAS_BEGUN]: true }
-      ;({ rows, after } = await this.page(prefix, next))
-    }
+      const readAfter = (after: string) => this._readers._causal.readPage({ ...selection, after }, timeout)
+      return atOneSeq(this._servers, selection, first, readAfter, timeout)
+    })
   }
 
   /** Yields every current row whose key begins with `prefix`, and then each change. `row.deleted` marks a delete. */
@@ -247,4 +258,14 @@ export class Table {
       throw unavailable(`${message}. With linearizable: false, a read needs no leader, but may be stale`, "definite")
     }
   }
+}
+
+/** The longest text with which both keys begin. It does not end within a surrogate pair. */
+function commonPrefix(first: string, last: string): string {
+  let prefix = ""
+  for (const character of first) {
+    if (!last.startsWith(character, prefix.length)) break
+    prefix += character
+  }
+  return prefix
 }

@@ -4,14 +4,15 @@
  * A port of `client/tables/watch.py`, which explains the three phases: scan, catch up to the last page's seq, follow.
  */
 import { toText, lastOf } from "../codec.js"
-import { Cursor } from "../consumer/cursor.js"
+import type { Cursor } from "../consumer/cursor.js"
 import { nextTurn, wake } from "../network/backoff.js"
 import { type Servers } from "../network/discovery.js"
 import { type LanyingError, badRequest } from "../errors.js"
 import { type Lineage, rewound, sharedWith } from "../lineage.js"
 import { LogSubscription } from "../consumer/log_subscription.js"
 import type { RowReader } from "./row_reader.js"
-import { Row, compareKeys, tableTopic } from "../rows.js"
+import { Row, compareKeys } from "../rows.js"
+import { cursorOfChanges } from "./snapshot.js"
 
 export interface WatchOptions {
   /**
@@ -145,12 +146,8 @@ export class Watch implements AsyncIterableIterator<Row> {
   }
 
   private _subscribe(lastSeq: number): [LogSubscription, Cursor] {
-    const topic = tableTopic(this._table)
     const [after, until] = this._hasCaughtUp ? [lastSeq, null] : [this._pages[0][1], lastSeq]
-    const cursor = new Cursor([topic], { seq: after + 1 }, until, this._eras)
-    cursor.keyPrefix = this._prefix
-    cursor.markBegun()
-    cursor.endsWithLog = until !== null // so a restore lowers `until`
+    const cursor = cursorOfChanges(this._table, this._prefix, after, until, this._eras)
     return [new LogSubscription(this._servers, cursor, this._timeout), cursor]
   }
 

@@ -12,6 +12,8 @@ import org.jetbrains.annotations.Nullable;
  * needs a leader. Those of {@link #causal} need none.
  */
 public final class Table {
+    private static final int PAGE_ROWS_MAX = 1_000;
+
     private final String name;
     private final Transport transport;
     private final Publisher publisher;
@@ -121,19 +123,42 @@ public final class Table {
         return recorded;
     }
 
-    /** The rows whose keys begin with the prefix, sorted by key. Beyond 32 MiB it fails with {@code too_large}. */
+    /**
+     * The rows whose keys begin with the prefix, sorted by key, all as of one seq. It fails with {@code too_large}
+     * beyond 32 MiB, and with {@code trimmed} if retention or a restore removes changes that were made during the scan.
+     * {@link #page} has neither limit.
+     */
     public CompletableFuture<List<Row>> scan(String prefix) {
         return scan(prefix, null, Integer.MAX_VALUE);
     }
 
-    /** Up to {@code limit} of those rows, after a key. They are read in parts, of which a later may be newer. */
+    /** Up to {@code limit} of those rows, after a key, all as of one seq. */
     public CompletableFuture<List<Row>> scan(String prefix, @Nullable String after, int limit) {
         return transport.async(deadlineMs -> {
-            List<Row> rows = new ArrayList<>();
-            transport.rows("/v1/tables/" + selection(freshness(), prefix) + "&", after, limit, deadlineMs)
-                .forEach(row -> rows.add(new Row(row)));
-            return rows;
+            RowPage first = readPage(prefix, after, Math.min(limit, PAGE_ROWS_MAX), deadlineMs);
+            List<Row> rows = new ArrayList<>(first.rows());
+            if (first.after() == null || rows.size() >= limit) {
+                return rows;
+            }
+            String watch = "/v1/watch/" + selection("min_seq=" + first.seq(), prefix);
+            return new SnapshotRead(transport, watch, after, limit, deadlineMs).rows();
         });
+    }
+
+    /**
+     * Up to {@code limit} rows, 1,000 at most, whose keys begin with the prefix and come after a key. Unless the page's
+     * {@link RowPage#after} is null, pass that for the next page, which may be as of a later seq.
+     */
+    public CompletableFuture<RowPage> page(String prefix, @Nullable String after, int limit) {
+        return transport.async(deadlineMs -> readPage(prefix, after, limit, deadlineMs));
+    }
+
+    private RowPage readPage(String prefix, @Nullable String after, int limit, long deadlineMs) {
+        String target = "/v1/tables/" + selection(freshness(), prefix) + "&count=" + limit;
+        if (after != null) {
+            target += "&after=" + Names.inUrl(after);
+        }
+        return new RowPage(transport.get(target, deadlineMs));
     }
 
     /**
