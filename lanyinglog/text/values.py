@@ -10,6 +10,8 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
+from lanyinglog.errors import BadRequest
+
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 T = TypeVar("T")
@@ -90,8 +92,9 @@ def parse_count(text: str) -> int | None:
 def parse_time(text: str, *, now_ns: int, is_local: bool) -> int | None:
     """Nanoseconds since the epoch, from an ISO 8601 date or time, ``-1h30m``, ``2h ago``, or a number with ``ns``.
 
-    A time without a zone is local time if ``is_local``, and otherwise UTC. A bare number is never a time, because it
-    would be taken for a seq. The result lies between 1970 and 2262.
+    A time without a zone is local time if ``is_local``, which is for what people type. Otherwise it raises
+    `BadRequest`. A bare number is never a time, because it would be taken for a seq. The result lies between 1970 and
+    2262.
     """
     text = text.strip()
     if len(text) > TEXT_MAX or text.isdigit():
@@ -106,7 +109,12 @@ def parse_time(text: str, *, now_ns: int, is_local: bool) -> int | None:
             # In a URL, the + of a zone arrives as a space unless it was escaped.
             moment = datetime.fromisoformat(re.sub(r"(:[0-9.]+) (?=[0-9]{2}:?[0-9]{2}$)", r"\1+", text))
             if moment.tzinfo is None:
-                moment = moment.astimezone() if is_local else moment.replace(tzinfo=UTC)
+                if not is_local:
+                    example = f"{moment.isoformat()}Z"
+                    raise BadRequest(
+                        f"the time {text} has no zone: write {example} for UTC, or an offset such as +08:00"
+                    )
+                moment = moment.astimezone()
             found = (moment - _EPOCH) // timedelta(microseconds=1) * 1_000
         except (ValueError, OverflowError, OSError):
             return None

@@ -37,6 +37,7 @@ from lanyinglog.errors import (
     BadRequest,
     ContinuityError,
     LanyingError,
+    Rewound,
     Trimmed,
     Unavailable,
     UnknownLog,
@@ -279,7 +280,10 @@ class LogSubscription:
             f"{conn.address} did not open the subscription", self._timing.stall_s, slot.first_reply
         )
         if isinstance(reply, Error):
-            raise self._error_from(conn, reply.exception())
+            error = reply.exception()
+            if isinstance(error, Rewound) and (error.hint or "").isdecimal():
+                raise cursor.rewind(error, int(error.hint or 0))
+            raise self._error_from(conn, error)
         if not isinstance(reply, Subscribed):
             raise ConnectionLost(f"{conn.address} answered a subscribe with {reply.NAME}")
         self._cursor.subscribed(reply)

@@ -36,6 +36,7 @@ from lanyinglog.client.shared_errors import raise_again
 from lanyinglog.errors import (
     BadRequest,
     LanyingError,
+    Rewound,
     Unavailable,
     UnsupportedVersion,
     WrongLog,
@@ -200,7 +201,7 @@ class WorkerConnection:
     def _is_final(self, error: LanyingError) -> bool:
         if isinstance(error, WrongLog) and not self._is_located and error.hint not in self._routes.names:
             return False  # the hinted log was created just now, and the next connection learns of it
-        return isinstance(error, BadRequest | UnsupportedVersion)
+        return isinstance(error, BadRequest | Rewound | UnsupportedVersion)
 
     async def _work(self, before_write: BeforeWrite, conn: NodeConnection) -> None:
         """Works over one connection, until it fails or the worker has left the group."""

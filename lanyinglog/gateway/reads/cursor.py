@@ -27,6 +27,8 @@ from lanyinglog.gateway.reads.message_json import DECODERS, Json, json_of, messa
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.notifier import Notifier
+from lanyinglog.log.starts import check_start, may_be_beyond_end
+from lanyinglog.session.tables import catch_up
 from lanyinglog.text.values import parse_time
 from lanyinglog.wire.requests import LAST_MAX, Origin, Start
 
@@ -96,7 +98,23 @@ class HttpCursor(LogCursor):
         super().__init__(reader, filters, after, reader.announced_eras)
         self._until = until
         self._shared = shared_with(known, self.eras)
-        self._owes_rewound = self._shared is not None and after > self._shared
+        self._rewound: Rewound | None = None  # until the reader is told
+        if self._shared is not None and after > self._shared:
+            self._rewound = Rewound.of(after, self._shared)
+
+    @property
+    def needs_start_check(self) -> bool:
+        """Whether it starts beyond this node's end of the log, and the eras don't explain that."""
+        return self._shared is not None and self._rewound is None and may_be_beyond_end(self.reader, self.after + 1)
+
+    async def check_start(self, leaders_seq: int) -> None:
+        """Makes the first event ``rewound`` if the start is beyond the leader's newest seq. Raises `NoLeader`."""
+        if self.after > leaders_seq:
+            await catch_up(self.reader, leaders_seq)  # the event needs all eras
+        try:
+            check_start(self.reader, self.after + 1, leaders_seq)
+        except Rewound as error:
+            self._rewound = error
 
     @property
     def position(self) -> str:
@@ -133,10 +151,10 @@ class HttpCursor(LogCursor):
     async def _take(self, messages_max: int, bytes_max: int) -> list[ReaderEvent]:
         if self._shared is None or not self.follow_eras():
             raise Busy("this node does not know the era of your position yet: retry soon, or try another node")
-        if self._owes_rewound:
-            self._owes_rewound = False
-            seen, self.after = self.after, self._shared
-            return [self._notice("rewound", message=Rewound.of(seen, self._shared).message, shared=self._shared)]
+        if self._rewound is not None:
+            rewound, self._rewound = self._rewound, None
+            self.after = rewound.shared
+            return [self._notice("rewound", message=rewound.message, shared=rewound.shared)]
         await trio.lowlevel.checkpoint()  # reads from memory never yield to other tasks
         try:
             page = await self.read(min(messages_max, READ_AT_ONCE), bytes_max)

@@ -47,10 +47,9 @@ LATEST_MAX = 1_000
 SEARCH_S_MAX = 10.0
 """After this long, a scan for rare messages returns the position that it has reached."""
 POSITIONS = (
-    "first, new, a seq, -50 for the last 50 matching messages, an ISO 8601 date or time (UTC unless it has a zone), or"
-    " a time ago such as -5m."
+    "first, new, a seq, -50 for the last 50 matching messages, an ISO 8601 time with a zone, or a time ago such as -5m."
 )
-_TIMES = "[0-9]{4}-[0-9]{2}-[0-9]{2}(T[0-9:.]+(Z|[+-][0-9:]+)?)?|-([0-9.]+(ms|s|m|h|d|w))+|[0-9]{1,19}ns"
+_TIMES = "[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[+-][0-9:]+)|-([0-9.]+(ms|s|m|h|d|w))+|[0-9]{1,19}ns"
 START = {"type": "string", "pattern": f"^(first|new|[1-9][0-9]{{0,17}}|-[1-9][0-9]{{0,3}}|{_TIMES})$"}
 
 

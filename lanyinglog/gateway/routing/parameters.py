@@ -6,7 +6,6 @@ import json
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal
@@ -107,9 +106,6 @@ def integer(name: str, text: str, *, least: int = -SEQ_MAX - 1, default: int | N
 def read_time(text: str) -> datetime | None:
     """Parses a time to send at, or returns None if ``text`` is no time. Raises `BadRequest` if it has no zone."""
     found = parse_time(text, now_ns=time.time_ns(), is_local=False)
-    with suppress(ValueError):  # only ISO 8601 can lack a zone
-        if found is not None and datetime.fromisoformat(text.strip()).tzinfo is None:
-            raise BadRequest(f"the time {text} has no zone: add Z for UTC, or an offset such as +08:00")
     return None if found is None else as_datetime(found)
 
 

@@ -13,9 +13,12 @@ from lanyinglog.errors import BadRequest, BadTopic, Busy, LanyingError
 from lanyinglog.format.topics import check_filter
 from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.seek import NEEDS_SEEK, first_wanted, with_start_resolved
+from lanyinglog.log.starts import check_start, may_be_beyond_end
 from lanyinglog.session import authorize, routes
+from lanyinglog.session.handlers.reads import LEADER_S_MAX
 from lanyinglog.session.interface import ClientSession, SessionPart
 from lanyinglog.session.subscription import ServedSubscription
+from lanyinglog.session.tables import catch_up
 from lanyinglog.wire.groups import Work
 from lanyinglog.wire.replies import Subscribed, Unsubscribed
 from lanyinglog.wire.requests import Credit, Origin, Subscribe, Unsubscribe
@@ -27,22 +30,36 @@ _Asked = TypeVar("_Asked", Subscribe, Work)
 
 
 def subscribe(session: ClientSession, request: int, asked: Subscribe) -> None:
-    open_at_start(session, request, asked, _open)
+    if asked.start.origin is Origin.SEQ and may_be_beyond_end(session.context.reader, asked.start.value):
+        _check_room(session, request)
+        _start_seek(session, request, asked, _open)
+    else:
+        open_at_start(session, request, asked, _open)
 
 
 def open_at_start(
     session: ClientSession, request: int, asked: _Asked, open: Callable[[ClientSession, int, _Asked], None]
 ) -> None:
     """Opens a subscription or a membership. A task searches for its start, so that pings are still answered."""
+    _check_room(session, request)
+    if asked.start.origin in NEEDS_SEEK:
+        _start_seek(session, request, asked, open)
+    else:
+        open(session, request, asked)
+
+
+def _check_room(session: ClientSession, request: int) -> None:
     check_unused(session, request)
     subscriptions_max = session.context.limits.connection_subscriptions_max
     if len(session.client.subscriptions) + len(_seeks_of(session)) >= subscriptions_max:
         raise Busy(f"a connection may have at most {subscriptions_max} subscriptions")
-    if asked.start.origin in NEEDS_SEEK:
-        session.part(_Seeks).by_request[request] = _Seek()
-        session.start_task(_seek, session, request, asked, open)
-    else:
-        open(session, request, asked)
+
+
+def _start_seek(
+    session: ClientSession, request: int, asked: _Asked, open: Callable[[ClientSession, int, _Asked], None]
+) -> None:
+    session.part(_Seeks).by_request[request] = _Seek()
+    session.start_task(_seek, session, request, asked, open)
 
 
 def check_unused(session: ClientSession, request: int) -> None:
@@ -164,18 +181,31 @@ def _seeks_of(session: ClientSession) -> dict[int, _Seek]:
     return session.part(_Seeks).by_request
 
 
+async def _check_with_leader(session: ClientSession, start_seq: int) -> None:
+    """Raises `Rewound` if the leader's log has not reached ``start_seq``, and `NoLeader` if this node can't tell."""
+    reader = session.context.reader
+    check_leader(reader)
+    leaders_seq = await session.context.leader.newest_within(LEADER_S_MAX)
+    if start_seq > leaders_seq + 1:
+        await catch_up(reader, leaders_seq)  # the refusal needs all eras
+    check_start(reader, start_seq, leaders_seq)
+
+
 async def _seek(
     session: ClientSession, request: int, asked: _Asked, open: Callable[[ClientSession, int, _Asked], None]
 ) -> None:
-    """Searches for the start, opens the subscription, and then passes on what the client has sent meanwhile."""
+    """Finds or checks the start, opens the subscription, and then passes on what the client has sent meanwhile."""
     seeks = session.part(_Seeks)
     seek = seeks.by_request[request]
     try:
         try:
             if asked.start.origin is Origin.LAST:
                 authorize.check_has_state(session.context.reader)
-            async with seeks.lock:
-                asked = await with_start_resolved(asked, session.context.reader)
+            if asked.start.origin is Origin.SEQ:
+                await _check_with_leader(session, asked.start.value)
+            else:
+                async with seeks.lock:
+                    asked = await with_start_resolved(asked, session.context.reader)
         finally:
             del seeks.by_request[request]
         await trio.lowlevel.checkpoint_if_cancelled()  # the connection may have left the hub for good

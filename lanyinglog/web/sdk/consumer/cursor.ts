@@ -145,11 +145,18 @@ export class Cursor {
     const start = this.start
     const read = "seq" in start ? start.seq - 1 : 0
     if (shared !== SEQ_MAX && shared < read) {
-      if (this.through === null) this._first = { seq: shared + 1 }
-      else this.through = shared
+      this.rewind(shared)
       throw rewound(read, shared)
     }
     return true
+  }
+
+  /** Moves back to just after the seq `shared`. */
+  rewind(shared: number): void {
+    if (this.endsWithLog) this.until = Math.min(this.until!, shared)
+    if (this.through === null) this._first = { seq: shared + 1 }
+    else this.through = shared
+    this._pushes = []
   }
 
   subscribed(nextSeq: number, isTrimmed = false): void {

@@ -272,7 +272,7 @@ export class LogSubscription {
   }
 
   /**
-   * Whether the user must see `error`. Trimmed messages are reported once, and the subscription continues after them.
+   * Whether the user must see `error`. A trim or a restore is reported once, and the subscription continues.
    */
   private _mustReport(error: unknown): boolean {
     if (!isPermanent(error)) return false
@@ -280,6 +280,7 @@ export class LogSubscription {
       if (this._cursor.restartAtOldest()) return false
       this._cursor.beginAt(Number(error.hint))
     }
+    if (error.code === "rewound") this._cursor.rewind(Number(error.hint)) // a node has refused a start beyond the end
     this._onMove()
     return true
   }
