@@ -612,7 +612,7 @@ def test_a_subscription_begins_and_ends_where_it_is_told(cluster: Loopback, back
                 ({"start_timestamp": tenth}, range(10, 12)),
                 ({"start_timestamp": tenth + 1}, range(11, 12)),
                 ({"start": datetime.now(UTC) - timedelta(hours=1)}, range(1, 12)),
-                ({"start": datetime.now() + timedelta(hours=1)}, range(0)),
+                ({"start": datetime.now(UTC) + timedelta(hours=1)}, range(0)),
                 ({"filter": "b"}, range(11, 12)),
                 ({"filter": "nothing.here"}, range(0)),
                 ({"filter": ["b", "a"], "start": 10}, range(10, 12)),

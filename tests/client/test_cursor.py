@@ -371,7 +371,9 @@ def test_a_position_of_another_log_is_refused_before_the_first_message() -> None
 
 
 @pytest.mark.parametrize(
-    "start", [0, -10_001, True, 1.5, "last", None, 1 << 63, datetime(1960, 1, 1, tzinfo=UTC), datetime.min], ids=str
+    "start",
+    [0, -10_001, True, 1.5, "last", None, 1 << 63, datetime(1960, 1, 1, tzinfo=UTC), datetime.min.replace(tzinfo=UTC)],
+    ids=str,
 )
 def test_a_start_that_is_none_of_these_is_refused(start: Any) -> None:
     with pytest.raises(BadRequest, match="start must be"):

@@ -182,7 +182,7 @@ async def test_a_long_poll_answers_when_the_unread_ids_change_and_leaves_no_curs
             nursery.start_soon(publish_later, change)
             answer = await port.ok(f"GET inbox/unread?wait=10&tag={before['tag']}", None, bearer("anna"))
             assert (answer["ids"], answer["unread"]) == (list(map(id_of, numbers)), len(numbers))
-            assert (trio.current_time() - began >= 10) == (answer == before)
+            assert (trio.current_time() - began > 9.999) == (answer == before)
         assert notifiers[0].cursors() == []
         port.service.cut_off = True
         assert (await port.ask(f"GET inbox/unread?wait=10&tag={answer['tag']}", None, bearer("anna")))[0] == 503

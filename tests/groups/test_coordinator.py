@@ -381,6 +381,18 @@ async def test_a_fetch_continues_when_the_node_is_elected_again(monkeypatch: pyt
         await client.ask(Fetch("g", {"filters": ["a"]}, Start(Origin.TIME, 1), 1, 0, MARK_MIN), 3, Deliver)
 
 
+async def test_no_group_is_created_beyond_the_end_of_the_log_and_an_existing_one_ignores_the_start() -> None:
+    service = MemoryLogService()
+    service.led = MemoryLease()
+    async with open_sessions(service) as at:
+        at.nursery.start_soon(at.context.coordinator.run)
+        client = await at.client()
+        beyond = Fetch("g", {"filters": ["a"]}, Start(Origin.SEQ, 2), 1, 0, MARK_MIN)
+        assert (await client.ask(beyond, 3, Error)).code == "rewound"
+        await client.ask(structs.replace(beyond, start=Start(Origin.SEQ, 1)), 4, Deliver)
+        await client.ask(beyond, 5, Deliver)
+
+
 @pytest.mark.parametrize("filters", ["a", [3], [None]])
 async def test_a_wrong_filter_of_a_group_is_the_clients_mistake(filters: object) -> None:
     with pytest.raises(BadRequest, match="filters = "):

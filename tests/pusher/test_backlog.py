@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from lanyinglog.format.tables import RowPage
 from lanyinglog.push.names import ProviderQueue
 from lanyinglog.pusher.broadcasts import backlog
 from lanyinglog.pusher.meters import Meters
@@ -17,12 +18,11 @@ def backlog_of(monkeypatch, groups, meters, other_pusher=()):
     async def topics(_):
         return [SimpleNamespace(topic=ProviderQueue.BULK.topic(name)) for name in groups]
 
-    async def scan(_, linearizable):
-        for meter in other_pusher:
-            yield SimpleNamespace(value=meter.report.encode())
+    async def page(*_, **options):
+        return RowPage([SimpleNamespace(value=meter.report.encode()) for meter in other_pusher], 0)
 
     monkeypatch.setattr(backlog, "_describe", describe)
-    return backlog.SendBacklog(SimpleNamespace(topics=topics, table=lambda _: SimpleNamespace(scan=scan)), meters)
+    return backlog.SendBacklog(SimpleNamespace(topics=topics, table=lambda _: SimpleNamespace(page=page)), meters)
 
 
 @pytest.mark.trio

@@ -471,14 +471,13 @@ async def test_among_many_audiences_the_index_finds_stored_members_and_those_it_
         assert await audiences_of(client, "anna") >= {"all", "c11", "c49"}
         assert await titles() == ["11", "49"]
         with monkeypatch.context() as patch:
-            asked, get_many = [], Table.get_many
+            asked, page_of_keys = [], Table._page_of_keys
 
-            async def spy(table, keys, **options):
-                keys = list(keys)
+            async def spy(table, keys, *options):
                 asked.extend(keys if table.name == names.MEMBERS_TABLE else ())
-                return await get_many(table, keys, **options)
+                return await page_of_keys(table, keys, *options)
 
-            patch.setattr(Table, "get_many", spy)
+            patch.setattr(Table, "_page_of_keys", spy)
             assert await inbox.count_unread(client, ["anna", "bob"], time.time()) == {"anna": 2, "bob": 38}
             assert {key for key in asked if key.endswith(".anna")} <= {"c11.anna", "c40.anna", "c49.anna"}
         await client.push.forget("anna", wait=0)

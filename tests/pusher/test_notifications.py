@@ -268,7 +268,8 @@ async def test_forget_deletes_steps_that_an_earlier_pusher_has_left_and_needs_no
         steps = client.table(names.STEPS_TABLE)
         await steps.put(key := names.steps_key("anna", "18f47d5f6b1b8006"), b"{}")
         if not has_right:
-            monkeypatch.setattr(type(steps), "scan", Mock(side_effect=Forbidden("may not read table push.steps")))
+            refuse = Mock(side_effect=Forbidden("may not read table push.steps"))
+            monkeypatch.setattr("lanyinglog.client.push.notifications.paged_scan", refuse)
         assert await client.push.forget("anna", wait=WAIT_S)
         assert await client.push.devices("anna") == []
         assert (await steps.get(key, linearizable=True) is None) == has_right

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 import trio.testing
 from session.harness import batch, fill, open_sessions
@@ -20,6 +22,7 @@ async def test_a_subscription_ends_where_the_next_era_begins(waits_at: int) -> N
     service = MemoryLogService()
     service.lineage = service.announced_eras = (OLD,)
     fill(service, [batch(1, ["a", "b"])])
+    service.newest_seq = AsyncMock(return_value=waits_at)  # type: ignore[method-assign]
     async with open_sessions(service) as at:
         reader = await (await at.client()).subscribe(start=Start(Origin.SEQ, waits_at + 1))
         await trio.testing.wait_all_tasks_blocked()

@@ -12,8 +12,9 @@ import trio.testing
 from session.harness import FIRST, NEW, PLENTY, Sessions, batch, fill, open_sessions, socket_pair
 from support.memory_service import MemoryLogService
 
-from lanyinglog.errors import CorruptEntry
+from lanyinglog.errors import CorruptEntry, NoLeader
 from lanyinglog.format.batch import Message, parse_batch
+from lanyinglog.format.lineage import Era
 from lanyinglog.format.results import Page
 from lanyinglog.format.topics import matcher
 from lanyinglog.limits import Limits
@@ -105,14 +106,50 @@ async def test_a_subscription_begins_with_the_last_messages_that_match(filter: s
         assert [each for each in reported(await reader.until(service.last_seq)) if each[0] <= 2_400] == wanted
 
 
-async def test_a_subscription_may_begin_in_the_future() -> None:
+def let_lag(service: MemoryLogService, leaders_seq: int) -> None:
+    async def newest_seq(witness: object = None) -> int:
+        return leaders_seq
+
+    service.newest_seq = newest_seq  # type: ignore[method-assign]
+
+
+async def test_a_start_that_only_the_leader_has_reached_is_waited_for() -> None:
     service = history(1)  # 12 messages
+    let_lag(service, 19)
     async with open_sessions(service) as at:
         client = await at.client()
         reader = await client.subscribe(start=Start(Origin.SEQ, 20))
         assert reader.subscribed == Subscribed(20, 12)
         fill(service, [batch(2, TOPICS, count=3)])
         assert [message.seq for message in await reader.until(24)] == [20, 21, 22, 23, 24]
+
+
+@pytest.mark.parametrize(
+    ("first_seqs", "shared"), [([1], 0), ([1, 5], 4), ([1, 5, 9], 4)], ids=["recreated", "restored", "restored twice"]
+)
+async def test_a_start_beyond_the_leaders_end_is_rewound_to_what_all_eras_share(
+    first_seqs: list[int], shared: int
+) -> None:
+    service = history(1)
+    service.lineage = service.announced_eras = tuple(Era(seq, seq) for seq in first_seqs)
+    let_lag(service, 19)
+    async with open_sessions(service) as at:
+        client = await at.client()
+        await client.send(Subscribe((">",), Start(Origin.SEQ, 21), PLENTY, PLENTY), 7)
+        assert (await client.expect_error("rewound", 7)).hint == str(shared)
+        await client.subscribe(start=Start(Origin.SEQ, 20))  # the request's id is free again
+
+
+async def test_without_a_leader_only_a_start_within_the_nodes_log_is_served(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    service = history(1)
+    service.refusal = NoLeader("there is an election")
+    async with open_sessions(service) as at:
+        client = await at.client()
+        await client.send(Subscribe((">",), Start(Origin.SEQ, 14), PLENTY, PLENTY), 7)
+        await client.expect_error("no_leader", 7)
+        assert (await client.subscribe(start=Start(Origin.SEQ, 13))).subscribed == Subscribed(13, 12)
 
 
 async def test_next_seq_shows_what_retention_dropped() -> None:
@@ -202,7 +239,7 @@ async def test_history_and_live_messages_have_no_gap_or_duplicate(
     async with open_sessions(service) as at, trio.open_nursery() as nursery:
         nursery.start_soon(produce)
         for filters in ((">",), ("orders.*",), ("payments",)):
-            for start in (FIRST, NEW, Start(Origin.SEQ, rng.randrange(1, 200))):
+            for start in (FIRST, NEW, Start(Origin.SEQ, rng.randrange(1, 122))):
                 nursery.start_soon(read, start, filters, rng.choice((1, 7, PLENTY)))
 
 

@@ -35,7 +35,7 @@ MEANINGS = {
     },
     parse_count: {"500": 500, "10_000": 10_000, "2.5k": 2_500, "1M": 10**6},
     time_of: {
-        "2026-05-01": NOON - 12 * HOUR, "2026-05-01T12:00Z": NOON, "2026-05-01 12:00": NOON,
+        "2026-05-01T12:00Z": NOON, "2026-05-01 12:00Z": NOON,
         "2026-05-01T14:00+02:00": NOON, "2026-05-01T14:00:00 02:00": NOON, "2h ago": NOON - 2 * HOUR, "17ns": 17,
         "-1h30m": NOON - HOUR * 3 // 2, "-9999w": 0,
     },
@@ -44,13 +44,20 @@ NONSENSE = {
     parse_duration: ["1M", "1m1h", "1h30", "-5s", "nan", "inf", "1,5h", "5 parsecs", "\N{ARABIC-INDIC DIGIT FIVE}s"],
     parse_size: ["G", "-1", "1e6", "1QB", "1,000"],
     parse_count: ["1.000", "1.0005k", "1Gi", "1,000"],
-    time_of: ["20260501", "-50", "10m", "1969-12-31", "2300-01-01", "2026-02-30", "9" * 19 + "ns"],
+    time_of: ["20260501", "-50", "10m", "1969-12-31T00:00Z", "2300-01-01T00:00Z", "2026-02-30", "9" * 19 + "ns"],
 }
 
 
 @pytest.mark.parametrize("parse", MEANINGS)
 def test_each_spelling_has_its_meaning(parse) -> None:
     assert {text: parse(text) for text in MEANINGS[parse]} == MEANINGS[parse]
+
+
+@pytest.mark.parametrize("text", ["2026-05-01", "2026-05-01 12:00"])
+def test_only_a_person_may_omit_the_zone_of_a_time(text) -> None:
+    with pytest.raises(BadRequest, match="has no zone"):
+        time_of(text)
+    assert parse_time(text, now_ns=NOON, is_local=True) == int(datetime.fromisoformat(text).timestamp()) * 10**9
 
 
 @pytest.mark.parametrize("parse", NONSENSE)

@@ -49,7 +49,7 @@ from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.replies import Error, Push, Subscribed
 from lanyinglog.wire.requests import Origin, Subscribe
 
-CLOSED = "the subscription is closed: to resume, start another at its next_seq or place"
+CLOSED = "the subscription is closed: to resume, start another at its place"
 
 
 class _Attempt:

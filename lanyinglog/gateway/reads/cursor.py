@@ -28,7 +28,6 @@ from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.log.starts import check_start, may_be_beyond_end
-from lanyinglog.session.tables import catch_up
 from lanyinglog.text.values import parse_time
 from lanyinglog.wire.requests import LAST_MAX, Origin, Start
 
@@ -107,10 +106,8 @@ class HttpCursor(LogCursor):
         """Whether it starts beyond this node's end of the log, and the eras don't explain that."""
         return self._shared is not None and self._rewound is None and may_be_beyond_end(self.reader, self.after + 1)
 
-    async def check_start(self, leaders_seq: int) -> None:
-        """Makes the first event ``rewound`` if the start is beyond the leader's newest seq. Raises `NoLeader`."""
-        if self.after > leaders_seq:
-            await catch_up(self.reader, leaders_seq)  # the event needs all eras
+    def check_start(self, leaders_seq: int) -> None:
+        """Makes the first event ``rewound`` if the start is beyond the leader's newest seq."""
         try:
             check_start(self.reader, self.after + 1, leaders_seq)
         except Rewound as error:

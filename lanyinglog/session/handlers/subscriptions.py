@@ -15,16 +15,16 @@ from lanyinglog.log.cursor import check_leader
 from lanyinglog.log.seek import NEEDS_SEEK, first_wanted, with_start_resolved
 from lanyinglog.log.starts import check_start, may_be_beyond_end
 from lanyinglog.session import authorize, routes
-from lanyinglog.session.handlers.reads import LEADER_S_MAX
 from lanyinglog.session.interface import ClientSession, SessionPart
 from lanyinglog.session.subscription import ServedSubscription
-from lanyinglog.session.tables import catch_up
 from lanyinglog.wire.groups import Work
 from lanyinglog.wire.replies import Subscribed, Unsubscribed
 from lanyinglog.wire.requests import Credit, Origin, Subscribe, Unsubscribe
 
 READS_AT_ONCE = 4
 """How many of a connection's subscriptions may catch up inline. Without a limit, one client could stall the node."""
+LEADER_S_MAX = 2.0
+"""How long a start that this node has not reached waits for a leader. Then another node may do better."""
 
 _Asked = TypeVar("_Asked", Subscribe, Work)
 
@@ -186,8 +186,6 @@ async def _check_with_leader(session: ClientSession, start_seq: int) -> None:
     reader = session.context.reader
     check_leader(reader)
     leaders_seq = await session.context.leader.newest_within(LEADER_S_MAX)
-    if start_seq > leaders_seq + 1:
-        await catch_up(reader, leaders_seq)  # the refusal needs all eras
     check_start(reader, start_seq, leaders_seq)
 
 

@@ -109,6 +109,8 @@ public class ClusterIT extends Fixture {
         table.put("tea", "18");
         table.put("tea", "17").get();
         assertEquals(1_105, table.scan("").get().size());
+        assertEquals(table.scan("row").get().subList(1, 1_051).toString(),
+            table.scan("row", "row0", 1_050).get().toString());
         table.watch("t", () -> seen.add("reset"), row -> seen.add(row.isDeleted() ? "gone" : row.text())).ready().get();
         Batch sale = shop.batch().requireRow(name, table.get("tea").get()).put(name, "tea", "16");
         sale.commit().get();
