@@ -177,8 +177,8 @@ def test_help_is_not_cut_off(capsys: pytest.CaptureFixture[str]) -> None:
 def test_a_time_in_seconds_is_a_seq_that_the_log_does_not_have_yet(cluster: Cluster) -> None:
     run("publish", "timed", "x", "--server", cluster.server)
     done = run("subscribe", "timed", "--from", "1790000000", "--until", "last", "--server", cluster.server)
-    assert (done.code, done.out) == (0, b"")
-    assert "--from is seq 1790000000, and the end is seq " in done.err
+    assert (done.code, done.out) == (1, b"")
+    assert "the start 1790000000 is beyond the end of the log" in done.err
 
 
 def test_dev_says_commands_that_go_to_its_own_cluster(tmp_path: Path) -> None:

@@ -167,10 +167,14 @@ def _has_copies(client: Client, filter: str) -> bool:
     """Whether topics of ``filter`` have retained messages or pending dead letters, or the client may not know."""
     matches, [prefix] = matcher([filter], own=True), key_prefixes([filter])
     try:
-        if any(
-            matches(row.key) for row in client.table(RETAINED_TABLE).scan(prefix.removesuffix("\0"), linearizable=False)
-        ):
-            return True
+        after = None
+        while True:  # by pages, because a scan may need a temporary file, and a purge may be the cure for a full disk
+            page = client.table(RETAINED_TABLE).page(prefix.removesuffix("\0"), after=after, linearizable=False)
+            if any(matches(row.key) for row in page.rows):
+                return True
+            after = page.after
+            if after is None:
+                break
         groups = [group for group in client.ask("groups")["rows"] if group["letters"]]
         return any(_has_letters(client.log(group.get("log", MAIN)), group["group"], filter) for group in groups)
     except Forbidden:
