@@ -12,7 +12,7 @@ from lanyinglog.groups.new_group import CRASHES_MAX, creation_values
 from lanyinglog.machine.groups import Group
 from lanyinglog.wire.groups import AckKind
 
-pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.trio
 SERVICE, USER = Creator("token:billing:b1"), Creator("token:web:anna", may_hold=False)
 
 
@@ -35,7 +35,7 @@ async def fail(shop, worker, seq, times):
         ({"mode": "exclusive", "max_deliver": 0}, (0, 0)),
     ],
 )
-async def test_a_new_ordered_group_limits_only_crashes_unless_it_names_a_limit(options, limits):
+async def test_a_new_ordered_group_limits_only_crashes_unless_it_names_a_limit(options, limits, autojump_clock):
     async with open_shop(**options) as shop:
         assert (shop.group.settings.max_deliver, shop.group.crashes_max) == limits
         assert Group.of_row(shop.group.row()) == shop.group
@@ -43,7 +43,7 @@ async def test_a_new_ordered_group_limits_only_crashes_unless_it_names_a_limit(o
         assert shop.group.crashes_max == 0
 
 
-async def test_below_its_level_the_command_has_no_limit_of_crashes():
+async def test_below_its_level_the_command_has_no_limit_of_crashes(autojump_clock):
     options = {"filters": ["orders"], "mode": "exclusive"}
     values = creation_values("billing", options, 1, BACKEND, level=CRASH_LIMIT_SINCE - 1)
     assert values == ({**options, "max_deliver": 0}, 1)
@@ -53,17 +53,17 @@ async def test_below_its_level_the_command_has_no_limit_of_crashes():
     ("creator", "options", "holds"),
     [(BACKEND, {}, True), (SERVICE, {}, True), (SERVICE, {"hold": False}, False), (USER, {}, False)],
 )
-async def test_whoever_may_ask_for_hold_gets_it_by_default(creator, options, holds):
+async def test_whoever_may_ask_for_hold_gets_it_by_default(creator, options, holds, autojump_clock):
     async with open_shop(creator=creator, **options) as shop:
         assert shop.group.settings.hold == holds
 
 
-async def test_the_group_of_a_pusher_with_a_token_gets_no_hold_by_default():
+async def test_the_group_of_a_pusher_with_a_token_gets_no_hold_by_default(autojump_clock):
     options, *_ = creation_values("push.tally", {"filters": ["$push.receipts"]}, 1, SERVICE, level=CRASH_LIMIT_SINCE)
     assert options["hold"] is False
 
 
-async def test_a_worker_that_names_no_limit_joins_a_group_that_another_creates_at_the_same_time():
+async def test_a_worker_that_names_no_limit_joins_a_group_that_another_creates_at_the_same_time(autojump_clock):
     async with open_shop() as shop:
         term, options = await shop.coordinator.term(), {"filters": ["mail"], "mode": "exclusive"}
         async with trio.open_nursery() as tasks:
@@ -75,7 +75,7 @@ async def test_a_worker_that_names_no_limit_joins_a_group_that_another_creates_a
 
 
 @pytest.mark.parametrize("mode", ["key_shared", "exclusive"])
-async def test_a_job_that_keeps_failing_is_named_and_blocks_later_ones_until_it_is_rejected(mode):
+async def test_a_job_that_keeps_failing_is_named_and_blocks_later_ones_until_it_is_rejected(mode, autojump_clock):
     async with open_shop(mode=mode, limit=None) as shop:
         seq, worker = await shop.publish("orders.eu"), await shop.worker()
         await fail(shop, worker, seq, 9)
@@ -96,7 +96,7 @@ async def test_a_job_that_keeps_failing_is_named_and_blocks_later_ones_until_it_
 
 
 @pytest.mark.parametrize("state", ["unread", "failed", "paused"])
-async def test_an_operator_can_reject_a_job_that_no_worker_has(state):
+async def test_an_operator_can_reject_a_job_that_no_worker_has(state, autojump_clock):
     async with open_shop(mode="exclusive", limit=None) as shop:
         seq, later = await shop.publish("orders.eu"), await shop.publish("orders.eu")
         await trio.sleep(4)
@@ -110,7 +110,7 @@ async def test_an_operator_can_reject_a_job_that_no_worker_has(state):
         assert (shop.unfinished(seq, later), shop.group.dead) == ([later], 1)
 
 
-async def test_only_an_unfinished_job_can_be_rejected():
+async def test_only_an_unfinished_job_can_be_rejected(autojump_clock):
     async with open_shop(limit=None) as shop:
         done, other = await shop.publish("orders.eu"), await shop.publish("clicks")
         await shop.settle(done)
@@ -120,7 +120,7 @@ async def test_only_an_unfinished_job_can_be_rejected():
 
 
 @pytest.mark.parametrize(("kind", "letters"), [(AckKind.FAIL, 1), (AckKind.ACK, 0)])
-async def test_the_rejection_of_a_running_job_waits_for_its_outcome(kind, letters):
+async def test_the_rejection_of_a_running_job_waits_for_its_outcome(kind, letters, autojump_clock):
     async with open_shop(mode="exclusive", limit=None) as shop:
         seq, worker = await shop.publish("orders.eu"), await shop.worker()
         await worker.take()
@@ -142,7 +142,9 @@ async def test_the_rejection_of_a_running_job_waits_for_its_outcome(kind, letter
 
 
 @pytest.mark.parametrize(("options", "deaths"), [({}, CRASHES_MAX), ({"max_deliver": 0}, 2 * CRASHES_MAX)])
-async def test_a_job_that_has_killed_ten_workers_becomes_a_dead_letter_unless_the_group_names_no_limit(options, deaths):
+async def test_a_job_that_has_killed_ten_workers_becomes_a_dead_letter_unless_the_group_names_no_limit(
+    options, deaths, autojump_clock
+):
     async with open_shop(mode="key_shared", limit=None, **options) as shop:
         seq = await shop.publish("orders.eu")
         for _ in range(deaths):

@@ -6,7 +6,7 @@ from support.groups.shop import open_shop
 
 from lanyinglog.wire.groups import AckKind
 
-pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.trio
 DAY_S = 86_400
 
 
@@ -39,7 +39,7 @@ async def die(shop, worker, seq):
 @pytest.mark.parametrize("mode", ["shared", "key_shared", "exclusive"])
 @pytest.mark.parametrize("leave_open", [fail_it, fail_it_and_die, pause, die])
 @pytest.mark.parametrize(("hide", "missed"), [(purge, 0), (change_filters, 1)])
-async def test_a_hidden_job_does_not_hold_back_retention(mode, leave_open, hide, missed):
+async def test_a_hidden_job_does_not_hold_back_retention(mode, leave_open, hide, missed, autojump_clock):
     async with open_shop(mode=mode) as shop:
         seq = await shop.publish("orders.test")
         worker = await shop.worker()
@@ -52,7 +52,7 @@ async def test_a_hidden_job_does_not_hold_back_retention(mode, leave_open, hide,
 
 
 @pytest.mark.parametrize("mode", ["key_shared", "exclusive"])
-async def test_a_purged_job_that_waits_for_its_retry_no_longer_blocks_its_key(mode):
+async def test_a_purged_job_that_waits_for_its_retry_no_longer_blocks_its_key(mode, autojump_clock):
     async with open_shop(mode=mode, limit=None) as shop:
         seq = await shop.publish("orders.test")
         worker = await shop.worker()
@@ -66,7 +66,7 @@ async def test_a_purged_job_that_waits_for_its_retry_no_longer_blocks_its_key(mo
 
 
 @pytest.mark.parametrize("kind", [AckKind.ACK, AckKind.FAIL])
-async def test_a_purged_job_that_is_running_keeps_its_key_until_the_attempt_ends(kind):
+async def test_a_purged_job_that_is_running_keeps_its_key_until_the_attempt_ends(kind, autojump_clock):
     async with open_shop(mode="key_shared", limit=None) as shop:
         seq = await shop.publish("orders.test")
         running, other = await shop.worker(), await shop.worker()
@@ -80,7 +80,7 @@ async def test_a_purged_job_that_is_running_keeps_its_key_until_the_attempt_ends
         assert not (await shop.coordinator.term()).dispatcher("billing").reading.hidden
 
 
-async def test_a_purge_settles_no_failed_job_that_it_does_not_hide():
+async def test_a_purge_settles_no_failed_job_that_it_does_not_hide(autojump_clock):
     async with open_shop(limit=None) as shop:
         seqs = [await shop.publish(topic) for topic in ("orders.eu", "orders.test", "orders.eu", "orders.test")]
         rejected = await shop.publish("orders.eu")
@@ -93,7 +93,7 @@ async def test_a_purge_settles_no_failed_job_that_it_does_not_hide():
         assert list(shop.group.failed) == [seqs[0], seqs[2], letter]
 
 
-async def test_retention_passes_a_failed_job_whose_purge_was_interrupted():
+async def test_retention_passes_a_failed_job_whose_purge_was_interrupted(autojump_clock):
     async with open_shop() as shop:
         hidden, kept = await shop.publish("orders.test"), await shop.publish("orders.eu")
         await shop.settle(failed=[hidden, kept])

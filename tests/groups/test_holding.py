@@ -9,10 +9,10 @@ from support.groups.shop import LIMIT, open_shop
 from lanyinglog.errors import StorageFull, Trimmed
 from lanyinglog.log.trimmer import Trimmer
 
-pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.trio
 
 
-async def test_a_group_without_a_worker_holds_only_from_its_first_job():
+async def test_a_group_without_a_worker_holds_only_from_its_first_job(autojump_clock):
     async with open_shop() as shop:
         info = await shop.pass_the_limit()
         assert (info["messages"], info["held_bytes"]) == (LIMIT, 0)
@@ -27,7 +27,9 @@ async def test_a_group_without_a_worker_holds_only_from_its_first_job():
         assert (await shop.admin.group_info("billing"))["missed"] == 0
 
 
-async def test_a_leader_that_does_not_trust_its_clock_yet_names_the_group_and_trims_nothing(monkeypatch):
+async def test_a_leader_that_does_not_trust_its_clock_yet_names_the_group_and_trims_nothing(
+    monkeypatch, autojump_clock
+):
     monkeypatch.setattr(Trimmer, "_steady_s", lambda *_: 0.0)
     async with open_shop(limit=None) as shop:
         await shop.service.admin.log_set(age_s=5)
@@ -40,7 +42,7 @@ async def test_a_leader_that_does_not_trust_its_clock_yet_names_the_group_and_tr
         assert info["held_bytes"] > 0
 
 
-async def test_a_hold_is_never_reported_for_messages_of_other_topics():
+async def test_a_hold_is_never_reported_for_messages_of_other_topics(autojump_clock):
     async with open_shop() as shop:
         for _ in range(100):
             await shop.publish("clicks", LIMIT)
@@ -48,7 +50,7 @@ async def test_a_hold_is_never_reported_for_messages_of_other_topics():
             assert (await shop.service.admin.log_info())["held_bytes"] == 0
 
 
-async def test_a_pending_dead_letter_holds_until_it_is_dropped():
+async def test_a_pending_dead_letter_holds_until_it_is_dropped(autojump_clock):
     async with open_shop() as shop:
         letter = await shop.reject(await shop.publish("orders.eu"))
         info = await shop.pass_the_limit()
@@ -57,7 +59,7 @@ async def test_a_pending_dead_letter_holds_until_it_is_dropped():
         assert (await shop.pass_the_limit())["messages"] == LIMIT
 
 
-async def test_what_was_trimmed_before_a_group_got_hold_holds_nothing_and_stays_missed():
+async def test_what_was_trimmed_before_a_group_got_hold_holds_nothing_and_stays_missed(autojump_clock):
     async with open_shop(hold=False) as shop:
         await shop.reject(await shop.publish("orders.eu"))
         await shop.settle(failed=[await shop.publish("orders.eu")])
@@ -67,7 +69,7 @@ async def test_what_was_trimmed_before_a_group_got_hold_holds_nothing_and_stays_
         assert (await shop.admin.group_info("billing"))["missed"] == missed > 2
 
 
-async def test_a_full_log_names_the_cures_without_loss_first_and_a_seek_frees_it():
+async def test_a_full_log_names_the_cures_without_loss_first_and_a_seek_frees_it(autojump_clock):
     async with open_shop() as shop:
         await shop.publish("orders.eu")
         await shop.pass_the_limit()
@@ -82,7 +84,7 @@ async def test_a_full_log_names_the_cures_without_loss_first_and_a_seek_frees_it
         assert (shop.group.missed, shop.group.settings.hold) == (1, True)
 
 
-async def test_a_log_that_a_dead_letter_has_filled_advises_a_redrive_first():
+async def test_a_log_that_a_dead_letter_has_filled_advises_a_redrive_first(autojump_clock):
     async with open_shop() as shop:
         await shop.reject(await shop.publish("orders.eu"))
         await shop.pass_the_limit()
@@ -92,7 +94,7 @@ async def test_a_log_that_a_dead_letter_has_filled_advises_a_redrive_first():
             await shop.publish("clicks")
 
 
-async def test_new_filters_count_the_jobs_that_they_discard_and_a_dry_run_changes_nothing():
+async def test_new_filters_count_the_jobs_that_they_discard_and_a_dry_run_changes_nothing(autojump_clock):
     async with open_shop(limit=None) as shop:
         done, failed = await shop.publish("orders.us"), await shop.publish("orders.us")
         await shop.settle(done, failed=[failed])
@@ -117,7 +119,7 @@ async def test_new_filters_count_the_jobs_that_they_discard_and_a_dry_run_change
         pytest.param([2, 3, 4, 5, 6], [1], "new", [], id="forward, to the end"),
     ],
 )
-async def test_a_seek_back_finishes_no_job(done, failed, to, unfinished):
+async def test_a_seek_back_finishes_no_job(done, failed, to, unfinished, autojump_clock):
     async with open_shop(limit=None) as shop:
         for _ in range(3):
             await shop.publish("orders.eu")
@@ -127,7 +129,7 @@ async def test_a_seek_back_finishes_no_job(done, failed, to, unfinished):
         assert shop.unfinished(1, 3, 5) == unfinished
 
 
-async def test_a_seek_back_keeps_a_redriven_dead_letter():
+async def test_a_seek_back_keeps_a_redriven_dead_letter(autojump_clock):
     async with open_shop(limit=None) as shop:
         rejected, done = await shop.publish("orders.eu"), await shop.publish("orders.eu")
         await shop.settle(done)
@@ -137,7 +139,7 @@ async def test_a_seek_back_keeps_a_redriven_dead_letter():
         assert (list(shop.group.failed), shop.unfinished(rejected, done)) == ([letter], [done])
 
 
-async def test_a_seek_forward_counts_the_jobs_that_it_skips_once_and_a_dry_run_changes_nothing():
+async def test_a_seek_forward_counts_the_jobs_that_it_skips_once_and_a_dry_run_changes_nothing(autojump_clock):
     async with open_shop(limit=None) as shop:
         done, failed, rejected = [await shop.publish("orders.eu") for _ in range(3)]
         await shop.settle(done, failed=[failed])
@@ -153,7 +155,7 @@ async def test_a_seek_forward_counts_the_jobs_that_it_skips_once_and_a_dry_run_c
 
 
 @pytest.mark.parametrize("position", ["1", "2020-01-01T00:00Z"])
-async def test_a_seek_to_a_position_that_retention_has_passed_is_refused(position):
+async def test_a_seek_to_a_position_that_retention_has_passed_is_refused(position, autojump_clock):
     async with open_shop() as shop:
         first_seq = (await shop.pass_the_limit())["first_seq"]
         with pytest.raises(Trimmed) as caught:
@@ -162,7 +164,7 @@ async def test_a_seek_to_a_position_that_retention_has_passed_is_refused(positio
         assert (await shop.admin.group_seek("billing", "first", 7))["floor"] == first_seq - 1
 
 
-async def test_only_a_new_group_is_refused_a_start_that_retention_has_passed():
+async def test_only_a_new_group_is_refused_a_start_that_retention_has_passed(autojump_clock):
     async with open_shop() as shop:
         await shop.pass_the_limit()
         term = await shop.coordinator.term()

@@ -11,7 +11,7 @@ from lanyinglog.format.results import Stored
 from lanyinglog.log.tables import limits
 from lanyinglog.machine.feature_level import FeatureLevel
 
-pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.trio
 KEY = b"k" * 16
 
 
@@ -25,7 +25,7 @@ def adding(amount):
 
 
 @pytest.mark.parametrize("together", [True, False])
-async def test_no_sum_builds_on_an_increment_whose_key_is_taken(together):
+async def test_no_sum_builds_on_an_increment_whose_key_is_taken(together, autojump_clock):
     async with running() as cluster:
         first = [keyed(batch([message("orders")]))]
         if not together:
@@ -41,7 +41,7 @@ def aliased(one, key):
 
 
 @pytest.mark.parametrize("together", [True, False])
-async def test_no_sum_builds_on_an_increment_whose_alias_is_stored(together):
+async def test_no_sum_builds_on_an_increment_whose_alias_is_stored(together, autojump_clock):
     async with running() as cluster:
         first = [aliased(adding(100), b"a")]
         if not together:
@@ -51,7 +51,7 @@ async def test_no_sum_builds_on_an_increment_whose_alias_is_stored(together):
         assert [one.payload for one in await cluster.leader.messages("$table.stock")] == [b"100", b"101"]
 
 
-async def test_below_its_level_a_log_knows_a_batch_only_by_its_own_ids(monkeypatch):
+async def test_below_its_level_a_log_knows_a_batch_only_by_its_own_ids(monkeypatch, autojump_clock):
     monkeypatch.setattr(FeatureLevel, "KNOWN", ALIASES_SINCE - 1)
     async with running() as cluster:
         first, other = aliased(batch([message("a")]), b"a"), aliased(batch([message("a")]), b"b")
@@ -60,7 +60,7 @@ async def test_below_its_level_a_log_knows_a_batch_only_by_its_own_ids(monkeypat
 
 
 @pytest.mark.parametrize("full", ["disk", "tables"])
-async def test_a_full_log_gives_a_stored_key_its_first_result(monkeypatch, full):
+async def test_a_full_log_gives_a_stored_key_its_first_result(monkeypatch, full, autojump_clock):
     async with running() as cluster:
         first = keyed(batch([put("tea")]))
         stored = await outcome(submit(cluster.leader, first))
@@ -78,7 +78,7 @@ def refuse_rows(*_):
     raise StorageFull("the tables have reached their limit")
 
 
-async def test_a_full_log_does_not_deny_a_key_that_it_is_storing():
+async def test_a_full_log_does_not_deny_a_key_that_it_is_storing(autojump_clock):
     async with running() as cluster:
         first = keyed(batch([message("a")]))
         ticket = submit(cluster.leader, first)

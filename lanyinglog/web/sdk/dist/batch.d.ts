@@ -38,6 +38,8 @@ export interface Draft {
     headers: Uint8Array | null;
     /** The headers that are stored if the batch has no room for the content type of text. */
     untyped?: Uint8Array | null;
+    /** Whether the payload is an object or an array that the client has encoded. */
+    isJson?: boolean;
     /** An upper bound on its encoded size. */
     bytes: number;
 }

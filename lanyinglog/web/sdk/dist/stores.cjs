@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 8e4c4012706a6f55 */
+/* lanyinglog, Apache-2.0, sources 4d898ac32311db05 */
 
 "use strict";
 var __defProp = Object.defineProperty;

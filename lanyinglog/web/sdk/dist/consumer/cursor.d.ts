@@ -67,6 +67,8 @@ export declare class Cursor {
     markBegun(): void;
     /** Checks the next node's eras. Returns false if it lags too far to tell. Throws `rewound` once after a restore. */
     joins(lineage: Lineage): boolean;
+    /** Moves back to just after the seq `shared`. */
+    rewind(shared: number): void;
     subscribed(nextSeq: number, isTrimmed?: boolean): void;
     pushed(push: Push): void;
     /**

@@ -29,6 +29,7 @@ export declare class Demand {
     private _slotsMax;
     private _received;
     private _sent;
+    private _hasSent;
     private _lateAt;
     private _earned;
     private _hasGivenBack;

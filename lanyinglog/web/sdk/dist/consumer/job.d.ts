@@ -29,7 +29,7 @@ export declare class Job extends Message {
     readonly originalSeq: number;
     /**
      * In an exclusive group, the seq of the group's job before this one, whichever worker has had that. It is null for
-     * the first job, for one that comes after later ones have finished, and in other groups.
+     * the first job, for one that comes after later ones have finished, for the job after that, and in other groups.
      */
     previousSeq: number | null;
     /** The timestamp of the message `originalSeq`. It is null for a dead letter that has no `dead-time`. */

@@ -84,7 +84,7 @@ export declare class LogSubscription {
      */
     private _connect;
     /**
-     * Whether the user must see `error`. Trimmed messages are reported once, and the subscription continues after them.
+     * Whether the user must see `error`. A trim or a restore is reported once, and the subscription continues.
      */
     private _mustReport;
     private _subscribe;

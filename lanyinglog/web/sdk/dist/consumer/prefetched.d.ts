@@ -23,6 +23,8 @@ export declare class PrefetchedJobs {
     /** The same jobs by lane, so that a failure touches only its own. */
     private readonly _lanes;
     /** In an exclusive group, the highest seq before the next job that is unpacked, or 0. */
+    private _highest;
+    /** The seq just before that job. It is lower if that one was out of order. */
     private _previous;
     /** The gaps of each lane. */
     private readonly _gaps;

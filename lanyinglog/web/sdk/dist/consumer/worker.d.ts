@@ -101,16 +101,19 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     }): Promise<void>;
     /**
      * Acknowledges one job, or up to 1,024, and publishes their results atomically, so that they appear exactly once.
-     * Returns null if this worker no longer held them all. Each is then done, or is delivered again.
+     *
+     * Inside `run` it throws `lost` if this worker no longer held them all, and `outcome_unknown` if a reply was lost and
+     * the leader can't tell whether it was committed. Neither counts as a failure. Elsewhere the result is then null.
      *
      * If a condition does not hold, it throws `Conflict`, and the jobs stay open: read again and try another transaction,
      * or end them. Any other error fails the jobs. Inside `run` it is thrown, and otherwise the result is null.
      */
     transaction(job: Job | Job[], make: (result: Transaction) => unknown): Promise<Ack[] | null>;
+    /** Commits `drafts` with the acks of `jobs`. If this worker has lost one of them, it resolves to the error. */
     private _transactIf;
     /**
-     * Commits `batch` with the acks of `jobs`, or returns null if one is lost. It retries until the outcome is known,
-     * which is safe because it commits at most once.
+     * Commits `batch` with the acks of `jobs`, or returns null if one is lost. It retries until then, which is safe
+     * because it commits at most once. The attempts that get no definite reply are added to `undecided`.
      */
     private _transact;
     /** Waits until the leader has confirmed the outcomes of all jobs ended so far. */

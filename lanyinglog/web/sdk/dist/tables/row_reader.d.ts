@@ -16,7 +16,9 @@ export interface RowQuery {
 /** One attempt at a read, which must be as new as the message `seenSeq`, and with `linearizable` as the leader. */
 type Ask<T> = (conn: NodeConnection, seenSeq: number, linearizable?: true) => Promise<T>;
 /** The rows of some keys. Unless `after` is null, the keys beyond it are not read yet. */
-type Found = Omit<RowPage, "seq">;
+type Found = RowPage & {
+    eras: Lineage;
+};
 export declare class RowReader {
     private readonly _servers;
     private readonly _isLinearizable;

@@ -65,8 +65,8 @@ export declare class Table {
     /** Returns the row of `key`, or null. Concurrent gets share requests. */
     get(key: string, options?: ReadOptions): Promise<Row | null>;
     /**
-     * Returns the rows of those `keys` that have one. Up to 1,000 keys and 256 KiB are read at a single seq. Concurrent
-     * calls share requests, also with `get`.
+     * Returns the rows of those `keys` that have one, all as of one seq. Beyond 1,000 keys or 256 KiB it works as `scan`
+     * does, and has the same errors. Concurrent calls share requests, also with `get`.
      */
     getMany(keys: Iterable<string>, options?: ReadOptions): Promise<Map<string, Row>>;
     /** Returns up to `limit` rows whose keys begin with `prefix`. Unless its `after` is null, pass that to continue. */
@@ -74,7 +74,11 @@ export declare class Table {
         after?: string | null;
         limit?: number;
     }): Promise<RowPage>;
-    /** Yields the rows whose keys begin with `prefix`, sorted by key. A later page may be as of a later seq. */
+    /**
+     * Yields the rows whose keys begin with `prefix`, sorted by key, all as of one seq. It reads all rows before it yields
+     * the first, and throws `bad_request` if they take more than 256 MiB. To stream them, use `page`. It throws `trimmed`
+     * or `rewound` if retention or a restore removes changes that were made during the scan.
+     */
     scan(prefix?: string, options?: ReadOptions): AsyncGenerator<Row, void, undefined>;
     /** Yields every current row whose key begins with `prefix`, and then each change. `row.deleted` marks a delete. */
     watch(prefix?: string, options?: WatchOptions): Watch;
