@@ -187,3 +187,47 @@ def test_a_cancellation_says_what_happened_even_under_a_new_leader(cluster: Clus
     outcomes = [(row["outcome"], row["seq"]) for row in result.rows]
     assert (result.code, outcomes) == (1, [("cancelled", None), ("published", seq), ("unknown", None)])
     assert cluster.start().code == 0
+
+
+def test_a_seek_asks_before_it_skips_jobs_and_counts_them_as_missed(cluster: Cluster, client) -> None:
+    with client.work("skipping", "skipping"):
+        pass
+    client.publish_many("skipping", ["tea"] * 5)
+    refused = cli(cluster, "group seek skipping --to -2")
+    assert refused.code == 2 and "Discard 3 unfinished jobs" in refused.err
+    assert client.ask("group_info", group="skipping")["missed"] == 0
+    assert cli(cluster, "group seek skipping --to -2 --yes").rows[0]["missed"] == 3
+    client.ask("group_remove", group="skipping")
+
+
+def test_a_group_that_has_a_worker_is_not_removed(cluster: Cluster, client) -> None:
+    with client.work("staffed", "staffed"):
+        refused = cli(cluster, "group remove staffed --yes")
+        assert refused.code == 1 and "staffed has 1 worker" in refused.err
+    assert cli(cluster, "group remove staffed --yes").rows == [{"group": "staffed", "removed": True}]
+
+
+def test_a_job_that_blocks_an_ordered_group_is_named_and_can_be_rejected(cluster: Cluster, client) -> None:
+    bad = client.publish_many("blocked", ["bad", "good"]).first_seq
+    with client.work("blocked", "blocked", mode="exclusive") as jobs:
+        for delay in [0] * 10 + [3_600]:
+            job = jobs.next_job(WAIT)
+            assert job.seq == bad
+            job.fail("unreadable", delay=delay)
+        jobs.flush()
+        shown = cli(cluster, "group info blocked --format table")
+        assert f"message {bad} has failed 11 times" in shown.err + shown.out.decode()
+        assert cli(cluster, f"group reject blocked {bad}").rows[0]["rejected"]
+        jobs.next_job(WAIT).ack()
+    assert "is not an unfinished job" in cli(cluster, f"group reject blocked {bad}").err
+    assert cli(cluster, "dlq list blocked").rows[0]["reason"] == "unreadable"
+    client.ask("group_remove", group="blocked")
+
+
+@pytest.mark.parametrize(("key", "backend", "holds"), [("service", None, True), ("browser", False, False)])
+def test_a_group_that_is_created_over_http_holds_unless_its_token_is_an_end_users(
+    cluster: Cluster, client, key, backend, holds
+) -> None:
+    token = bearer(cluster, client, key, subscribe=[key], groups=[key], backend=backend)
+    assert http(cluster, f"POST /v1/groups/{key}/fetch?filter={key}", Authorization=token)[0] == 200
+    assert client.ask("group_info", group=key)["options"]["hold"] == holds

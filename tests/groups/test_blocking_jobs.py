@@ -142,7 +142,7 @@ async def test_the_rejection_of_a_running_job_waits_for_its_outcome(kind, letter
 
 
 @pytest.mark.parametrize(("options", "deaths"), [({}, CRASHES_MAX), ({"max_deliver": 0}, 2 * CRASHES_MAX)])
-async def test_a_job_that_has_killed_ten_workers_becomes_a_dead_letter_unless_the_group_names_no_limit(
+async def test_a_job_that_has_killed_ten_workers_is_a_dead_letter_unless_the_group_names_no_limit(
     options, deaths, autojump_clock
 ):
     async with open_shop(mode="key_shared", limit=None, **options) as shop:
