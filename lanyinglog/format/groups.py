@@ -25,6 +25,8 @@ GROUP_BYTES_MAX = 200
 """The longest name of a group in UTF-8. The topic of its dead letters needs some bytes more."""
 BACKOFF_STEPS_MAX = 32
 BACKOFF_MS_MAX = 366 * 24 * 3_600_000
+POLLED_S = 30.0
+"""For this long after its last request, a worker without a connection counts as present."""
 CHANGEABLE = ("filters", "ack_timeout_s", "max_deliver", "backoff_ms", "hold")
 """The options that can be changed while the group exists."""
 DEAD = "$dead."

@@ -183,8 +183,8 @@ class GroupAdmin:
         """Moves a group, so that it delivers all messages from ``to`` on. ``number`` is a random id.
 
         A seek back settles nothing. A seek forward settles all earlier messages, and the unfinished jobs among them
-        count as missed. A ``dry_run`` changes nothing, and returns how many jobs would be ``discarded``. Raises
-        `Trimmed` if retention has passed ``to``.
+        count as missed. A ``dry_run`` changes nothing, and returns how many jobs would be ``discarded``, and the
+        first failed job before ``to`` that is ``kept``. Raises `Trimmed` if retention has passed ``to``.
         """
         term = await self._coordinator.term()
         if self._known(group).seek_id == number and not dry_run:  # a retry, which must not count the jobs again
@@ -199,7 +199,10 @@ class GroupAdmin:
             skipped = await count_matching(self._reader, filters, self._open_before(self._known(group), start))
             discarded = skipped + len(redriven)  # a seek forward keeps no failed job, and no filter matches these
         if dry_run:
-            return {**self._describe_in_full(term, group), "discarded": discarded}
+            kept = None
+            if is_back:
+                kept = _first_failed_before(self._known(group), start)
+            return {**self._describe_in_full(term, group), "discarded": discarded, "kept": kept}
         if is_back:
             return await self._change("seek_back", group, start, number, redriven)
         await self._count_missed(term, group, discarded)
@@ -341,7 +344,13 @@ class GroupAdmin:
             "letter_seqs": RangeSet(group.letters.within(self._reader.first_seq, SEQ_MAX)[:LETTERS_LISTED_MAX]).flat(),
             "letters_missed": letters_missed(group, self._reader.first_seq),
             "floor": group.floor,
+            "polled": term.recent_fetches.is_polled(group.number, trio.current_time()),
         }
+
+
+def _first_failed_before(group: Group, stop: int) -> int | None:
+    """The oldest job before ``stop`` that has failed. One that is fetched over HTTP is only running."""
+    return next((seq for seq in group.failed.within(0, stop) if not group.failed[seq].mark), None)
 
 
 def _unasked_filters(dispatcher: Dispatcher | None, filters: Sequence[str]) -> list[str]:

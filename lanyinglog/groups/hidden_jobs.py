@@ -9,18 +9,23 @@ and lets a job that a worker has end first (`Reading.hide`).
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
+
+import trio
 
 from lanyinglog.errors import UnknownGroup
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import overlap
+from lanyinglog.groups.delivery.ready_queue import ranges_of
 from lanyinglog.groups.group import ActiveGroup
-from lanyinglog.groups.matching import not_matching
+from lanyinglog.groups.group_reader import GroupReader
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.reader import LogReader
+
+_PAGE_MESSAGES_MAX = 1_024
 
 
 class HidingTerm(Protocol):
@@ -36,9 +41,10 @@ class HidingTerm(Protocol):
 
 
 class HiddenJobs:
-    def __init__(self, term: HidingTerm, reader: LogReader) -> None:
+    def __init__(self, term: HidingTerm, reader: LogReader, group_reader: GroupReader) -> None:
         self._term = term
         self._reader = reader
+        self._group_reader = group_reader
 
     async def settle_purged(self, pattern: str) -> None:
         """Settles the jobs of all groups that a purge of the filter ``pattern`` has hidden."""
@@ -64,16 +70,35 @@ class HiddenJobs:
             seqs.update(active.dispatcher.delivered)
         return RangeSet.of_numbers(seqs)
 
-    async def settle(self, name: str, seqs: RangeSet) -> None:
-        """Settles those of ``seqs`` that are hidden from the group ``name``. Raises as `LogReader.read` does."""
+    async def settle(self, name: str, seqs: RangeSet) -> bool:
+        """Settles those of ``seqs`` that are hidden from the group ``name``, and returns whether there are any. Raises
+        as `LogReader.read` does.
+        """
         group = self._reader.group_table.get(name)
         if group is None:
-            return
-        hidden = await not_matching(self._reader, (*group.settings.filters, DEAD + name), seqs)
+            return False
+        hidden = await self._hidden_among(name, (*group.settings.filters, DEAD + name), seqs)
         if not hidden:
-            return
+            return False
         with suppress(UnknownGroup):  # it has been removed meanwhile
             active = await self._term.find(name, {}, None)
             if active.dispatcher.group.settings.filters == group.settings.filters:  # newer ones may match them again
                 active.hide(hidden)
                 await self._term.commit_skipped(name)
+        return True
+
+    async def _hidden_among(self, name: str, filters: Sequence[str], seqs: RangeSet) -> RangeSet:
+        """Those of ``seqs`` that are retained, but that a read of the group does not find."""
+        reader, hidden = self._reader, RangeSet()
+        seq = seqs.next_member(reader.first_seq)
+        while seq is not None and seq <= reader.last_seq:
+            wanted = min(seqs.next_missing(seq) - seq, _PAGE_MESSAGES_MAX)
+            page = await self._group_reader.page(name, seq - 1, filters, wanted)
+            for start, stop in seqs.within(seq, page.through + 1):
+                hidden.add(start, stop)
+            for loaded in page.found:
+                for start, stop in ranges_of(loaded.seqs):
+                    hidden.remove(start, stop)
+            await trio.lowlevel.checkpoint()  # reads from memory do not yield
+            seq = seqs.next_member(max(page.through + 1, reader.first_seq))
+        return hidden

@@ -17,7 +17,6 @@ import structlog
 import trio
 
 from lanyinglog.errors import LanyingError
-from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.delivery.pending_acks import AT_ONCE_MAX
 from lanyinglog.groups.group import ActiveGroup
@@ -95,7 +94,7 @@ class HoldingGroups:
             await self._term.commit_settlements(some)
 
     async def _settle_hidden_failure(self, name: str, middle: int) -> None:
-        """Settles the group's oldest failed jobs before ``middle``, as far as they are hidden."""
+        """Settles the group's hidden failed jobs before ``middle``, if its oldest failed job is hidden."""
         reader = self._reader
         group = reader.group_table.get(name)
         if group is None:
@@ -103,10 +102,9 @@ class HoldingGroups:
         oldest = _FirstJob(group.revision, group.failed.first_from(reader.first_seq), reader.purged)
         if oldest.seq >= middle or self._first_failed.get(name) == oldest:
             return
-        await self._budget.spend(_SEARCH_WORK + len(group.failed))
-        failed = RangeSet.of_numbers(group.failed.within(oldest.seq, middle))
-        visible = await first_matching(reader, (*group.settings.filters, DEAD + name), failed)
-        await self._term.hidden_jobs.settle(name, RangeSet(failed.within(0, visible or middle)))
+        await self._budget.spend(_SEARCH_WORK)
+        if await self._term.hidden_jobs.settle(name, RangeSet.of_numbers([oldest.seq])):
+            await self._term.hidden_jobs.settle(name, RangeSet.of_numbers(group.failed.within(oldest.seq, middle)))
         self._first_failed[name] = oldest
 
     async def _advance(self, name: str, middle: int) -> Settlement | None:

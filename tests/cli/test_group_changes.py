@@ -231,3 +231,4 @@ def test_a_group_that_is_created_over_http_holds_unless_its_token_is_an_end_user
     token = bearer(cluster, client, key, subscribe=[key], groups=[key], backend=backend)
     assert http(cluster, f"POST /v1/groups/{key}/fetch?filter={key}", Authorization=token)[0] == 200
     assert client.ask("group_info", group=key)["options"]["hold"] == holds
+    assert "over HTTP in the last 30 s" in cli(cluster, f"group remove {key} --yes").err

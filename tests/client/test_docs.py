@@ -15,6 +15,7 @@ import lanyinglog
 import lanyinglog.sync
 from lanyinglog import errors
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
+from lanyinglog.format.lineage import Era
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "python-client.md").read_text()
@@ -33,6 +34,8 @@ BLOCKS = [
 def test_a_block_runs(cluster: Loopback, block: str, capsys: Any) -> None:
     source = block.replace("127.0.0.1:7420", cluster.servers[0])
     server = cluster.servers[0]
+    for node in cluster.nodes:
+        node.lineage = node.announced_eras = (Era(1, 1),)
     with lanyinglog.sync.connect(server) as client:
         client.publish_many("events.a", [b"x", b"y"])
         client.publish("orders.eu", b"x")

@@ -68,7 +68,7 @@ ASYNC = {
     """
     async with client.subscribe("t") as messages: pass
     await anext(messages)
-    """: "the subscription is closed: to resume, start another at its next_seq",
+    """: "the subscription is closed: to resume, start another at its place",
     """
     async with client.subscribe("t") as messages: pass
     async with messages: pass

@@ -5,7 +5,7 @@ import trio
 from support.groups.shop import open_shop
 
 from lanyinglog.diagnostics.checks import check_groups
-from lanyinglog.errors import Busy
+from lanyinglog.errors import StorageFull
 from lanyinglog.format.levels import CRASH_LIMIT_SINCE
 from lanyinglog.format.owners import BACKEND, Creator
 from lanyinglog.groups.new_group import CRASHES_MAX, creation_values
@@ -66,11 +66,14 @@ async def test_the_group_of_a_pusher_with_a_token_gets_no_hold_by_default(autoju
 async def test_a_worker_that_names_no_limit_joins_a_group_that_another_creates_at_the_same_time(autojump_clock):
     async with open_shop() as shop:
         term, options = await shop.coordinator.term(), {"filters": ["mail"], "mode": "exclusive"}
-        async with trio.open_nursery() as tasks:
-            tasks.start_soon(term.change, "create", "mail", {**options, "max_deliver": 3}, 1)
-            await trio.lowlevel.checkpoint()
-            assert "mail" not in shop.service.reader.group_table
-            active = await term.find("mail", options, 0)
+        change = term.change
+
+        async def change_after_the_other(*command):
+            await change("create", "mail", {**options, "max_deliver": 3}, 1)
+            await change(*command)
+
+        term.change = change_after_the_other
+        active = await term.find("mail", options, 0)
         assert active.dispatcher.group.settings.max_deliver == 3
 
 
@@ -124,8 +127,7 @@ async def test_the_rejection_of_a_running_job_waits_for_its_outcome(kind, letter
     async with open_shop(mode="exclusive", limit=None) as shop:
         seq, worker = await shop.publish("orders.eu"), await shop.worker()
         await worker.take()
-        with pytest.raises(Busy, match="stop that worker"):
-            await shop.rejections.group_reject("billing", seq)
+        assert (await shop.rejections.group_reject("billing", seq))["running"]
         await fail(shop, worker, seq, 1)
         assert shop.group.dead == 0, "a request that has failed has no effect later"
         await shop.admin.group_retry("billing")
@@ -154,3 +156,21 @@ async def test_a_job_that_has_killed_ten_workers_is_a_dead_letter_unless_the_gro
             worker.begin(seq)
             await worker.die()
         assert shop.group.dead == (deaths == CRASHES_MAX)
+
+
+async def test_a_full_log_refuses_a_rejection_and_leaves_the_job_to_its_workers(autojump_clock):
+    async with open_shop(mode="exclusive", limit=None) as shop:
+        seq = await shop.publish("orders.eu")
+        shop.node.has_space = False
+        await shop.publish("clicks")
+        with pytest.raises(StorageFull, match="no room for a dead letter"):
+            await shop.rejections.group_reject("billing", seq)
+        assert await (await shop.worker()).take() == [seq]
+
+
+async def test_the_dry_run_of_a_seek_back_names_the_failed_job_that_it_does_not_skip(autojump_clock):
+    async with open_shop(limit=None) as shop:
+        failed, done = await shop.publish("orders.eu"), await shop.publish("orders.eu")
+        await shop.settle(done, failed=[failed])
+        plans = [await shop.admin.group_seek("billing", str(seq), 7, dry_run=True) for seq in (failed, done)]
+        assert [(plan["discarded"], plan["kept"]) for plan in plans] == [(0, None), (0, failed)]

@@ -99,3 +99,21 @@ async def test_retention_passes_a_failed_job_whose_purge_was_interrupted(autojum
         await shop.settle(failed=[hidden, kept])
         await shop.service.admin.topic_purge("orders.test", 7)
         assert (await shop.pass_the_limit())["first_seq"] == kept
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_a_purge_settles_the_redriven_dead_letter_of_its_message(is_interrupted, autojump_clock):
+    async with open_shop() as shop:
+        seq, worker = await shop.publish("orders.test"), await shop.worker()
+        await worker.take()
+        await worker.end(seq, AckKind.REJECT)
+        await worker.die()
+        await shop.admin.letters_redrive("billing")
+        [letter] = shop.group.failed
+        if is_interrupted:
+            await shop.service.admin.topic_purge("orders.test", 7)
+        else:
+            await purge(shop)
+            assert not shop.group.failed
+        assert (await shop.pass_the_limit())["first_seq"] > letter
+        assert shop.group.missed == 0

@@ -20,7 +20,7 @@ from lanyinglog.wire.frames import FrameDecoder
 from lanyinglog.wire.replies import encode_push
 
 FIRST, RESTORED = (Era(1, 1),), (Era(1, 1), Era(2, 4))
-STATE = FeedState(FIRST, 20, 16, 1, 10, 10, silent_us=0, echo_us=0, values={"wall": [0, 0, 0, [], 0.0]})
+STATE = FeedState(FIRST, 20, 17, 1, 10, 10, silent_us=0, echo_us=0, values={"wall": [0, 0, 0, [], 0.0]})
 RUN = encode_columns("a", [b"x"])
 
 
@@ -114,11 +114,11 @@ def test_after_a_long_outage_the_feed_begins_at_the_end():
 
 
 def test_an_edge_refuses_the_feed_of_a_node_below_the_floor():
-    with pytest.raises(NoLeader, match="feature level 15: upgrade the nodes first"):
-        begin(FeedFollower("main"), structs.replace(STATE, level=15))
+    with pytest.raises(NoLeader, match="feature level 16: upgrade the nodes first"):
+        begin(FeedFollower("main"), structs.replace(STATE, level=16))
 
 
-@pytest.mark.parametrize("level", [None, 15])
+@pytest.mark.parametrize("level", [None, 16])
 def test_a_node_refuses_an_edge_below_the_floor(level):
     with pytest.raises(UnsupportedVersion, match="upgrade the edge"):
         FeedEncoder(1, Follow(level=level), None, 0)

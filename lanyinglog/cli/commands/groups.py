@@ -18,7 +18,7 @@ from lanyinglog.cli.terminal.output import MISSED_NOTE
 from lanyinglog.cli.terminal.units import counted
 from lanyinglog.client.consumer.cursor import check_filters
 from lanyinglog.errors import BadRequest, ConfigError
-from lanyinglog.format.groups import check_group
+from lanyinglog.format.groups import POLLED_S, check_group
 from lanyinglog.format.routes import MAIN
 from lanyinglog.text.values import parse_time
 from lanyinglog.wire.fields import SEQ_MAX
@@ -125,11 +125,17 @@ def seek(name: str, to: str, yes: bool, client: Client, form: str) -> None:
 
 
 def _confirm_seek(client: Client, name: str, position: str) -> None:
-    """Asks if a seek of the group ``name`` to ``position`` would skip unfinished jobs."""
+    """Asks if a seek of the group ``name`` to ``position`` would skip unfinished jobs, or only seems to."""
     plan = client.ask("group_seek", group=check_group(name), to=position, number=1, dry_run=True)
     if plan["discarded"]:
         jobs = counted(plan["discarded"], "unfinished job")
         output.confirm(f"This moves {name} forward. Discard {jobs} in the log {plan.get('log', MAIN)}?")
+    elif plan["kept"]:  # whoever seeks past a failed job may expect to skip it
+        reject = command_here("group reject", name, plan["kept"])
+        output.confirm(
+            f"This moves {name} back, and repeats the jobs that it has finished from there on. It does not skip the"
+            f" failed job {plan['kept']}: for that, run {reject}. Move the group back?"
+        )
 
 
 @group.command(cls=Command)
@@ -160,9 +166,16 @@ def retry(name: str, client: Client, form: str) -> None:
 def reject(name: str, seq: int, client: Client, form: str) -> None:
     """Make the unfinished job SEQ of GROUP a dead letter, so that the jobs behind it go on.
 
-    If a worker is running the job, the command waits until that attempt has failed.
+    If a worker is running the job, the command waits for that attempt to fail, until its --timeout.
     """
+    deadline = time.monotonic() + click.get_current_context().params["timeout_s"]
     row = client.ask("group_reject", group=name, seq=seq)
+    while row["running"] and time.monotonic() < deadline:
+        row = client.ask("group_reject", group=name, seq=seq)
+    if row["running"]:
+        error = BadRequest(f"a worker of {name} is still running message {seq}, so it was not rejected")
+        error.advice = "wait longer with --timeout, or stop that worker if its handler hangs"
+        raise error
     if not row["rejected"]:
         error = BadRequest(f"message {seq} is not an unfinished job of {name}")
         error.advice = f"it may be finished or a dead letter already: see {command_here('group jobs', name)}"
@@ -206,13 +219,15 @@ def remove(name: str, yes: bool, client: Client, form: str) -> None:
 
 
 def _group_without_workers(client: Client, name: str) -> dict[str, Any]:
-    """Describes the group ``name``. Raises `BadRequest` if a worker is connected to it, or has one of its jobs."""
+    """Describes the group ``name``. Raises `BadRequest` if it has workers."""
     row = client.ask("group_info", group=name)
     connected = sum(worker["address"] is not None for worker in row["workers"])
     if connected:
         error = BadRequest(f"{name} has {counted(connected, 'worker')}, so it was not removed")
-    elif row["held"]:  # a worker over HTTP is connected only during its requests
+    elif row["held"]:
         error = BadRequest(f"workers of {name} have {counted(row['held'], 'job')} in progress, so it was not removed")
+    elif row.get("polled"):  # a worker over HTTP is connected only during its requests
+        error = BadRequest(f"a worker has polled {name} over HTTP in the last {POLLED_S:g} s, so it was not removed")
     else:
         return row
     error.advice = "stop them first: a worker that starts again would create the group anew, and repeat all its jobs"

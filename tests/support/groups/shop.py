@@ -74,7 +74,7 @@ class Shop:
         self.node, self.service = node, node.service
         self.admin = GroupAdmin(node.service, coordinator)
         self.coordinator = coordinator
-        self.rejections = RejectionAdmin(node.service.reader, coordinator)
+        self.rejections = RejectionAdmin(node.service, coordinator)
         self._number = 0
         self._workers = itertools.count()
 
@@ -109,7 +109,7 @@ class Shop:
         return await self.service.admin.log_info()
 
     async def settle(self, *done, failed=()):
-        failures = [(seq, 1, 1 << 62, 1) for seq in failed]
+        failures = [(seq, 1, 1 << 62, 10**6) for seq in failed]
         settlement = Settlement("billing", self.group.revision, RangeSet.of_numbers(done), failures=failures)
         await self.service.proposer.commit(KIND_SETTLEMENT, encode_settlements([settlement]))
 
