@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
+from http.client import HTTPConnection
 
 import jwt
 
 import lanyinglog
 from acceptance.assertions import require
 from acceptance.cluster import START_S_MAX, run_cli, running
+from acceptance.contract.driver import Line
 from lanyinglog.access.tokens import new_key
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.format.notifications import NOTIFY_TOPIC
@@ -19,7 +22,7 @@ from lanyinglog.format.rooms import ROOMS_TABLE
 from lanyinglog.net.address import WEB_PORT_OFFSET
 from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers
 
-KEY, ADMIN_KEY = "contract", "admin"
+KEY, ADMIN_KEY, BACKEND_KEY = "contract", "admin", "backend"
 RIGHTS = {right: ["cell.>"] for right in ("publish", "subscribe", "groups", "table_read", "table_write")}
 RIGHTS["presence"] = ["cell.>"]
 TIMEOUT_S = 120
@@ -61,6 +64,7 @@ class Backend:
         self._audience = key["cluster"]
         rights = {"table_read": [ROOMS_TABLE], "table_write": [ROOMS_TABLE], "publish": [NOTIFY_TOPIC]}
         await self.client.ask("key_set", key=ADMIN_KEY, public=self._public_key, admin=True, **rights)
+        await self.client.ask("key_set", key=BACKEND_KEY, public=self._public_key, backend=True, **RIGHTS)
         await self.client.push.register("first", "console", "first", wait=TIMEOUT_S)
 
     def token(self, user: str, life_s: int = 3_600, *, is_read_only: bool = False, key: str = KEY) -> str:
@@ -87,6 +91,26 @@ class Backend:
                 return writer
             writer.close()
             require(b" 503 " in status, f"a visitor got {status!r}")
+
+    async def publish_once(self, key: str, topic: str, text: str, headers: dict[str, str]) -> Line:
+        """Publishes over TCP, and returns what a driver does for ``publish_once``."""
+        stored = await self.client.publish_once(key, [(topic, text.encode(), None, headers)])
+        return {"seq": stored.first_seq, "duplicate": stored.duplicate}
+
+    async def post_once(self, token: str, key: str, topic: str, text: str, headers: dict[str, str]) -> Line:
+        """The same over HTTP, as the user of ``token``."""
+
+        def post() -> Line:
+            head = {"Authorization": f"Bearer {token}", "Idempotency-Key": key.encode()}
+            body = json.dumps({"messages": [{"topic": topic, "payload": text, "headers": headers}]})
+            with closing(HTTPConnection("127.0.0.1", self.web_port(0), timeout=TIMEOUT_S)) as connection:
+                connection.request("POST", "/v1/messages", body, head)
+                response = connection.getresponse()
+                answer = json.load(response)
+            require(response.status == 200, f"the key {key!r} got {response.status} over HTTP: {answer}")
+            return {"seq": answer["first_seq"], "duplicate": answer["duplicate"]}
+
+        return await asyncio.to_thread(post)
 
     async def kill_leader(self) -> None:
         """Kills the leader. That is never n1, which has the connections of `visit`."""

@@ -6,10 +6,12 @@ A call that must raise is also made without its mistake. Otherwise a driver that
 from __future__ import annotations
 
 import re
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 from acceptance.assertions import require
-from acceptance.contract.backend import ADMIN_KEY
+from acceptance.contract.backend import ADMIN_KEY, BACKEND_KEY
 from acceptance.contract.cell import Cell
 from acceptance.contract.driver import FAILING, Line
 from lanyinglog.format.notifications import NOTIFY_TOPIC
@@ -19,11 +21,6 @@ ROW = "count"
 MESSAGES, COUNT_LIMIT = 250, 100
 SUBSCRIPTIONS = 10
 """A client that lets its publish race with its subscription can win a few times."""
-
-
-async def _require_stored(cell: Cell, topic: str, expected: list[str]) -> None:
-    stored = await cell.backend.stored(topic)
-    require(stored == expected, f"{topic} has {stored} instead of {expected}")
 
 
 async def _require_row(cell: Cell, expected: str | None) -> None:
@@ -59,7 +56,40 @@ async def _reuse_key(cell: Cell, op: str, **target: str) -> None:
 async def reused_key(cell: Cell) -> None:
     await cell.connect()
     await _reuse_key(cell, "publish_once", topic=cell.name)
-    await _require_stored(cell, cell.name, ["tea"])
+    await cell.require_stored(cell.name, ["tea"])
+
+
+async def _share_keys(cell: Cell, route: str, publish_once: Callable[..., Awaitable[Line]]) -> None:
+    """The client and ``publish_once``, which takes another ``route``, must each recognise what the other has stored.
+
+    Headers count as content, and some clients give text a ``content-type``. So that route copies the client's headers.
+    """
+    topic = f"{cell.name}.{route}"
+    for key in (topic, f"{topic} 订单 café 100%"):
+        first = await cell.do("publish_once", key=f"{key}-1", topic=topic, text="tea")
+        headers = dict((await cell.backend.client.history(topic)).messages[0].headers)
+        repeated = await publish_once(f"{key}-1", topic, "tea", headers)
+        require(repeated == first | {"duplicate": True}, f"{route} has repeated the client's {first} as {repeated}")
+
+        first = await publish_once(f"{key}-2", topic, "tea", headers)
+        _require_key_reused(await cell.error_of("publish_once", key=f"{key}-2", topic=topic, text="coffee"))
+        repeated = await cell.do("publish_once", key=f"{key}-2", topic=topic, text="tea")
+        require(repeated == first | {"duplicate": True}, f"the client has repeated {first} of {route} as {repeated}")
+    await cell.require_stored(topic, ["tea"] * 4)
+
+
+async def backend_key(cell: Cell) -> None:
+    """All backends are one user, with or without a token."""
+    token = cell.backend.token(cell.user, key=BACKEND_KEY)
+    cell.set_token(token)
+    await cell.connect()
+    await _share_keys(cell, "tcp", cell.backend.publish_once)
+    await _share_keys(cell, "http", partial(cell.backend.post_once, token))
+
+
+async def end_user_key(cell: Cell) -> None:
+    await cell.connect()
+    await _share_keys(cell, "http", partial(cell.backend.post_once, cell.backend.token(cell.user)))
 
 
 async def reused_notify_key(cell: Cell) -> None:
@@ -196,7 +226,7 @@ async def unknown_option(cell: Cell) -> None:
     await cell.connect()
     await cell.error_of("publish", topic=cell.name, text="coffee", options={"kye": "7"})
     await cell.do("publish", topic=cell.name, text="tea", options={"key": "7"})
-    await _require_stored(cell, cell.name, ["tea"])
+    await cell.require_stored(cell.name, ["tea"])
 
 
 async def exact_count(cell: Cell) -> None:
@@ -215,8 +245,8 @@ async def failed_transaction(cell: Cell) -> None:
         await cell.add(prefix)
         await cell.do("run_job", name=cell.name)
     require(cell.received == cell.added, f"the handler got {cell.received} instead of {cell.added}")
-    await _require_stored(cell, f"{cell.name}.done", cell.added[:1])
-    await _require_stored(cell, f"{cell.name}.after", cell.added[:1])
+    await cell.require_stored(f"{cell.name}.done", cell.added[:1])
+    await cell.require_stored(f"{cell.name}.after", cell.added[:1])
 
 
 async def failed_block(cell: Cell) -> None:
@@ -224,7 +254,7 @@ async def failed_block(cell: Cell) -> None:
     await cell.connect()
     error = await cell.error_of("fail_in_block", topic=cell.name, text="tea", message="the till is broken")
     require("the till is broken" in error["message"], f"the block has replaced the program's exception by {error}")
-    await _require_stored(cell, cell.name, ["tea"])
+    await cell.require_stored(cell.name, ["tea"])
 
 
 async def own_message(cell: Cell) -> None:

@@ -45,6 +45,8 @@ class Cell:
         """That of its topic, its table and its group."""
         self.padding = ""
         """Follows the text of each message and row, after a space."""
+        self.message_key: str | None = None
+        """That of each message that `add` publishes."""
         self.wait_s_max = WAIT_S_MAX
         self.timeout_s, self.ack_timeout_s = 30, 5
         self.added: list[str] = []
@@ -115,6 +117,11 @@ class Cell:
         self.end = None
         await self.do("follow", role=self.role, name=self.name, ack_timeout_s=self.ack_timeout_s)
 
+    async def work(self, **options: object) -> None:
+        """Starts a worker whose handler waits in each job for the request ``finish`` or ``fail``."""
+        self.end = None
+        await self.do("work", name=self.name, **options)
+
     async def begin(self) -> None:
         """Connects, and returns when the role is at work."""
         await self.connect()
@@ -153,7 +160,7 @@ class Cell:
         elif self.role == "presence":
             self._visitors.append(await self.backend.visit(self.name, text))
         else:
-            await client.publish(self.name, f"{text} {self.padding}")
+            await client.publish(self.name, f"{text} {self.padding}", key=self.message_key)
         return text
 
     async def step(self) -> float:
@@ -165,15 +172,15 @@ class Cell:
         for _ in range(int(self.wait_s_max / FEED_S)):
             await self.add()
             if await self.happens(lambda: self.end or {*self.added[first:]} & {*self.received}, FEED_S):
-                self._require_running()
+                self.require_running()
                 return time.monotonic() - began
         raise Violated(f"nothing has arrived in {self.wait_s_max} s")
 
     async def receive(self, text: str) -> None:
         await self.until(lambda: self.end or text in self.received, "an item has not arrived")
-        self._require_running()
+        self.require_running()
 
-    def _require_running(self) -> None:
+    def require_running(self) -> None:
         if self.end is not None:
             _raise_error(self.end)
             raise Violated("the stream has ended without an error")
@@ -237,6 +244,10 @@ class Cell:
             return await self._results() == set(self.added)
 
         await self.eventually(are_stored, "a job has no result")
+
+    async def require_stored(self, topic: str, expected: list[str]) -> None:
+        stored = await self.backend.stored(topic)
+        require(stored == expected, f"{topic} has {stored} instead of {expected}")
 
     def require_within(self, seconds: float, limit_s: float, what: str) -> None:
         require_time(

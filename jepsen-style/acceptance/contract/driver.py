@@ -35,6 +35,8 @@ class Driver:
         """Whether all its requests steer nginx to the next node after a failure."""
         self.finishes_calls: bool = hello.get("finishes_calls", False)
         """Whether closing waits for the calls that have begun."""
+        self.starts_at_times: list[str] = hello.get("starts_at_times", [])
+        """The roles whose start can be a time that lacks its zone."""
         self.lacks: dict[str, str] = hello.get("lacks", {})
         """Why the client does not have a role, or a scenario does not apply to it."""
         self.listeners: dict[str, Callable[[Line], None]] = {}

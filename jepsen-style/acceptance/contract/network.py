@@ -28,12 +28,15 @@ GOODBYE_BYTES = 8
 
 @dataclass(eq=False)
 class Connection:
-    """One connection through ``relay``. While ``is_dead``, the client's end stays open, and nothing passes."""
+    """One connection through ``relay``. While ``is_dead``, the client's end stays open, and nothing passes.
+    While it ``drops_replies``, only what the client sends passes.
+    """
 
     relay: Relay
     near: asyncio.StreamWriter
     far: asyncio.StreamWriter | None = None
     is_dead: bool = False
+    drops_replies: bool = False
     is_health_check: bool = False
     awaits_reply: bool = False
 
@@ -81,6 +84,12 @@ class Relay:
         for connection in self.connections:
             connection.cut()
 
+    def restart(self) -> None:
+        """Breaks all connections. New ones work, even if it was silent."""
+        self.is_silent = False
+        for connection in self.connections:
+            connection.cut()
+
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = Connection(self, writer, is_dead=self.is_silent)
         self.connections.add(connection)
@@ -101,6 +110,8 @@ class Relay:
         with suppress(OSError, asyncio.IncompleteReadError):
             while data := await self._read(source, is_reply=is_reply):
                 self._observe(connection, data, is_reply=is_reply)
+                if is_reply and connection.drops_replies:
+                    continue
                 if self.is_slow and time.monotonic() - last_at > SLOW_DELAY_S:
                     await asyncio.sleep(SLOW_DELAY_S)
                 size = SLOW_PIECE_BYTES if self.is_slow else len(data)
@@ -177,6 +188,12 @@ class Network:
         for relay in self.links:
             for connection in relay.connections:
                 connection.kill()
+
+    def drop_replies(self) -> None:
+        """The open connections still carry requests, but nothing comes back. New connections work."""
+        for relay in self.links:
+            for connection in relay.connections:
+                connection.drops_replies = True
 
     @property
     def opened(self) -> int:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from acceptance.assertions import Violated, require, require_time
-from acceptance.contract import calls
+from acceptance.contract import calls, handlers, starts
 from acceptance.contract.cell import CALLERS, ROLES, STREAMS, Cell, Failed
 from acceptance.contract.driver import FAILING, HUNG, SLOW, Driver
 from acceptance.contract.network import Connection
@@ -410,6 +410,12 @@ def _takes_no_token(driver: Driver, role: str) -> str | None:
     return None if driver.takes_tokens else "the client takes no token"
 
 
+def _takes_no_time(driver: Driver, role: str) -> str | None:
+    if role in driver.starts_at_times:
+        return None
+    return "the client takes no time for that start, or only one that is never ambiguous"
+
+
 async def restore(cell: Cell) -> None:
     await cell.begin()
     await cell.meet(cell.backend.back_up)
@@ -498,4 +504,13 @@ SCENARIOS = (
     Scenario(calls.empty_audience, ["publisher"], since=4),
     Scenario(calls.text_for_list, ["publisher"], since=4),
     Scenario(calls.nested_value, ["publisher"], since=4),
+    Scenario(calls.backend_key, ["publisher"], since=3),
+    Scenario(calls.end_user_key, ["publisher"], why_not=_takes_no_token, since=3),
+    Scenario(handlers.key_shared_order, ["worker"], since=5),
+    Scenario(handlers.exclusive_order, ["worker"], since=5),
+    Scenario(handlers.lost_job, ["worker"], since=5),
+    Scenario(handlers.lost_commit, ["worker"], since=5),
+    Scenario(handlers.lost_commit_reply, ["worker"], since=5),
+    Scenario(starts.start_beyond_end, ["subscriber", "worker"], since=5),
+    Scenario(starts.zoneless_start, ["subscriber", "worker"], why_not=_takes_no_time, since=5),
 )

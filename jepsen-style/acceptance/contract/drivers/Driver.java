@@ -12,8 +12,10 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import lanyinglog.*;
 
@@ -34,8 +36,13 @@ public class Driver {
         Map.entry("nested_value", "Java publishes only text and bytes"),
         Map.entry("unknown_option", "Java's publish takes no options"),
         Map.entry("failed_transaction", "a Java transaction commits after its handler has returned"),
+        Map.entry("lost_job", "a Java transaction commits after its handler has returned"),
+        Map.entry("lost_commit", "a Java transaction commits after its handler has returned"),
+        Map.entry("lost_commit_reply", "a Java transaction commits after its handler has returned"),
         Map.entry("failed_block", "only Python has a publisher's block"));
     private final String user;
+    /** The requests "finish" and "fail" that no handler has taken yet. */
+    private final BlockingQueue<String> endings = new LinkedBlockingQueue<>();
     private Client client;
     private Runnable stop;
 
@@ -44,7 +51,8 @@ public class Driver {
     }
 
     public static void main(String[] arguments) throws Exception {
-        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 4,"
+        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 5,"
+            + " \"starts_at_times\": [\"worker\"],"
             + " \"affinity\": true, \"finishes_calls\": true, \"lacks\": " + new Gson().toJson(LACKS) + "}");
         Map<String, Driver> instances = new HashMap<>();
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, "UTF-8"));
@@ -153,6 +161,18 @@ public class Driver {
             case "follow":
                 report(event("ended"), follow(text(line, "role"), text(line, "name"), text(line, "ack_timeout_s")));
                 return DONE;
+            case "subscribe":
+                String after = "" + (line.get("start_seq").getAsLong() - 1);
+                Subscription messages = client.subscribe(text(line, "name"), after, message -> show(message.text()));
+                report(event("ended"), messages.ended());
+                return DONE;
+            case "work":
+                report(event("ended"), work(text(line, "name"), line).ended());
+                return DONE;
+            case "finish":
+            case "fail":
+                endings.add(text(line, "op"));
+                return DONE;
             case "stop":
                 stop.run();
                 return DONE;
@@ -178,6 +198,23 @@ public class Driver {
         Subscription messages = client.subscribe(topic, "new", message -> first.complete(message.text()));
         return client.publish(topic, text).thenCompose(ack -> first)
             .whenComplete((result, failure) -> messages.close());
+    }
+
+    private Worker work(String name, JsonObject line) {
+        Map<String, String> options = new HashMap<>();
+        Map.of("mode", "mode", "max_deliver", "max_deliver", "start_seq", "from", "start_at", "from")
+            .forEach((field, option) -> {
+                if (line.has(field)) {
+                    options.put(option, text(line, field));
+                }
+            });
+        return client.work(name, name, 1, options, (job, result) -> {
+            String word = show(job.text());
+            if (endings.take().equals("fail")) {
+                throw new IllegalStateException("the bank does not answer");
+            }
+            result.add(name + ".done", word);
+        });
     }
 
     private CompletableFuture<?> close() {

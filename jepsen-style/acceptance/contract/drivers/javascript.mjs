@@ -86,6 +86,31 @@ class Instance {
       result.publish(`${name}.done`, firstWord(job.text))
     })
 
+  subscribe({ name, start_seq }) {
+    reporting({ client: this.user, event: "ended" }, async () => {
+      for await (const message of this.client.subscribe(name, { start: start_seq })) await this.show(message.text)
+    })
+  }
+  work({ name, mode, max_deliver, start_seq }) {
+    reporting({ client: this.user, event: "ended" }, async () => {
+      const jobs = this.client.work(name, name, { mode, maxDeliver: max_deliver, start: start_seq })
+      await jobs.run(async (job) => {
+        this.transaction = jobs.transaction(job, async (result) => {
+          const fails = new Promise((resolve) => (this.endJob = resolve))
+          await this.show(firstWord(job.text))
+          if (await fails) throw new Error("the bank does not answer")
+          result.publish(`${name}.done`, firstWord(job.text))
+        })
+        await this.transaction
+      })
+    })
+  }
+  async finish() {
+    this.endJob(false)
+    return (await this.transaction)?.[0].seq
+  }
+  fail = () => this.endJob(true)
+
   follow({ role, name, ack_timeout_s }) {
     const { client } = this
     const work = (job) => this.transact(stream, job, name)
@@ -139,7 +164,8 @@ const lacks = {
     "the calls for push use HTTP, and so need a ws:// address",
   ),
   sse: each(
-    "publisher table device worker watch presence inbox later_calls close stop restore exact_count own_message",
+    "publisher table device worker watch presence inbox later_calls close stop restore exact_count own_message" +
+      " start_beyond_end",
     "the manual's page with EventSource only subscribes, at one address, and leaves the rest to its reader",
   ),
 }
@@ -147,7 +173,7 @@ const transport = kind === "tcp" ? "tcp" : "http"
 lacks[kind].reused_timer_key = "only Python can name a delayed message"
 lacks[kind].zoneless_timer = "publishLater takes only a Date, which is never ambiguous"
 lacks[kind].failed_block = "only Python has a publisher's block"
-say({ version: 4, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
+say({ version: 5, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
 const instances = new Map()
 for await (const text of createInterface(process.stdin)) {
   const line = JSON.parse(text)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import queue
 import sys
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import lanyinglog
@@ -46,6 +48,22 @@ def result_of(job: str) -> str:
 
 def described(stored: Any) -> dict[str, object]:
     return {"seq": stored.first_seq, "duplicate": stored.duplicate}
+
+
+def with_start(start_seq: int | None = None, start_at: str | None = None, **options: object) -> dict[str, object]:
+    """Turns the fields of a request into the options of `subscribe` or `work`."""
+    if start_seq is not None:
+        options["start"] = start_seq
+    if start_at is not None:
+        options["start"] = datetime.fromisoformat(start_at)
+    return options
+
+
+def seq_of(outcome: Any) -> int | None:
+    """The answer to ``finish``, from what a transaction has stored or raised."""
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome and outcome.first_seq
 
 
 @contextmanager
@@ -140,6 +158,48 @@ class Async(Instance):
         self._reading = asyncio.create_task(read())
         self._stop = stream.stop if role == "worker" else self._reading.cancel
 
+    async def subscribe(self, name: str, **start: Any) -> None:
+        async def read() -> None:
+            with reporting(client=self.user, event="ended"):
+                async with self.client.subscribe(name, **with_start(**start)) as messages:
+                    async for message in messages:
+                        self.show("subscriber", message)
+
+        self._reading = asyncio.create_task(read())
+
+    async def work(self, name: str, **options: Any) -> None:
+        async def handle(jobs: Any, job: Any) -> None:
+            try:
+                async with jobs.transaction(job) as result:
+                    text = self.show("worker", job)
+                    fails, outcome = await self._endings.get()
+                    if fails:
+                        raise ConnectionError("the bank does not answer")
+                    result.publish(f"{name}.done", text)
+            except Exception as error:
+                outcome.put_nowait(error)
+                raise
+            outcome.put_nowait(result.stored)
+
+        async def run() -> None:
+            with reporting(client=self.user, event="ended"):
+                async with self.client.work(name, name, **with_start(**options)) as jobs:
+                    await jobs.run(partial(handle, jobs))
+
+        self._endings = asyncio.Queue()
+        self._reading = asyncio.create_task(run())
+
+    async def _end_job(self, *, fails: bool) -> Any:
+        outcome = asyncio.Queue()
+        self._endings.put_nowait((fails, outcome))
+        return await outcome.get()
+
+    async def finish(self) -> int | None:
+        return seq_of(await self._end_job(fails=False))
+
+    async def fail(self) -> None:
+        await self._end_job(fails=True)
+
     async def publish_once(self, key: str, topic: str, text: str) -> dict[str, object]:
         return described(await self.client.publish_once(key, [(topic, text)]))
 
@@ -207,6 +267,54 @@ class Blocking(Instance):
         self.stop = stream.stop if role == "worker" else stream.close if role == "subscriber" else stopped.set
         threading.Thread(target=read, daemon=True).start()
 
+    def subscribe(self, name: str, **start: Any) -> None:
+        def read() -> None:
+            with (
+                reporting(client=self.user, event="ended"),
+                self.client.subscribe(name, **with_start(**start)) as messages,
+            ):
+                for message in messages:
+                    self.show("subscriber", message)
+
+        threading.Thread(target=read, daemon=True).start()
+
+    def work(self, name: str, **options: Any) -> None:
+        def handle(jobs: Any, job: Any) -> None:
+            try:
+                with jobs.transaction(job) as result:
+                    text = self.show("worker", job)
+                    fails, outcome = self._endings.get()
+                    if fails:
+                        raise ConnectionError("the bank does not answer")
+                    result.publish(f"{name}.done", text)
+            except Exception as error:
+                outcome.put(error)
+                raise
+            outcome.put(result.stored)
+
+        def run() -> None:
+            with (
+                reporting(client=self.user, event="ended"),
+                self.client.work(name, name, **with_start(**options)) as jobs,
+            ):
+                for job in jobs:
+                    with job:
+                        handle(jobs, job)
+
+        self._endings = queue.Queue()
+        threading.Thread(target=run, daemon=True).start()
+
+    def _end_job(self, *, fails: bool) -> Any:
+        outcome = queue.Queue()
+        self._endings.put((fails, outcome))
+        return outcome.get()
+
+    def finish(self) -> int | None:
+        return seq_of(self._end_job(fails=False))
+
+    def fail(self) -> None:
+        self._end_job(fails=True)
+
     def publish_once(self, key: str, topic: str, text: str) -> dict[str, object]:
         return described(self.client.publish_once(key, [(topic, text)]))
 
@@ -254,7 +362,8 @@ async def main(kind: type[Instance]) -> None:
         with reporting(id=number) as answer:
             answer["result"] = await getattr(instance, op)(**arguments)
 
-    say(version=4, transport="tcp", tokens=False, lacks={"inbox": NO_USER, "device": NO_USER})
+    lacks = {"inbox": NO_USER, "device": NO_USER}
+    say(version=5, transport="tcp", tokens=False, starts_at_times=["subscriber", "worker"], lacks=lacks)
     while text := await asyncio.to_thread(sys.stdin.readline):
         line = json.loads(text)
         user = line.pop("client")
