@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 import trio
 
-from lanyinglog.errors import UnknownGroup
+from lanyinglog.errors import Trimmed, UnknownGroup
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import overlap
@@ -93,7 +93,11 @@ class HiddenJobs:
         seq = seqs.next_member(reader.first_seq)
         while seq is not None and seq <= reader.last_seq:
             wanted = min(seqs.next_missing(seq) - seq, _PAGE_MESSAGES_MAX)
-            page = await self._group_reader.page(name, seq - 1, filters, wanted)
+            try:
+                page = await self._group_reader.page(name, seq - 1, filters, wanted)
+            except Trimmed:  # retention has passed it during the read
+                seq = seqs.next_member(reader.first_seq)
+                continue
             for start, stop in seqs.within(seq, page.through + 1):
                 hidden.add(start, stop)
             for loaded in page.found:

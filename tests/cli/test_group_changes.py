@@ -232,3 +232,20 @@ def test_a_group_that_is_created_over_http_holds_unless_its_token_is_an_end_user
     assert http(cluster, f"POST /v1/groups/{key}/fetch?filter={key}", Authorization=token)[0] == 200
     assert client.ask("group_info", group=key)["options"]["hold"] == holds
     assert "over HTTP in the last 30 s" in cli(cluster, f"group remove {key} --yes").err
+
+
+def test_a_group_cannot_start_or_seek_where_retention_has_passed(cluster: Cluster, client) -> None:
+    assert cli(cluster, "log create short --topics short").code == 0
+    short = client.log("short")
+    short.set_retention(messages=100)
+
+    def is_trimmed() -> bool:
+        short.publish_many("short", ["x"] * 200)
+        return short.log_info()["first_seq"] > 1
+
+    until(is_trimmed)
+    with pytest.raises(lanyinglog.Trimmed), short.work("short", "short", start=1):
+        pass
+    assert http(cluster, "POST /v1/groups/short/fetch?filter=short&from=1")[1]["error"] == "trimmed"
+    with short.work("short", "short", start="first"), pytest.raises(lanyinglog.Trimmed):
+        short.seek_group("short", 1)
