@@ -49,8 +49,24 @@ def test_a_log_is_led_by_one_of_its_own_nodes_and_by_a_preferred_one_if_it_has_a
 
 
 def test_parts_go_to_the_nodes_with_the_fewest_logs() -> None:
-    chosen = choose_nodes(routes_on([("a", "b", "c")]), "abcdef", parts=3, replicas=3)
+    chosen = choose_nodes(routes_on([("a", "b", "c")]), dict.fromkeys("abcdef"), parts=3, replicas=3)
     assert chosen == [("d", "e", "f"), ("a", "b", "c"), ("d", "e", "f")]
+
+
+@pytest.mark.parametrize(
+    ("zones", "replicas", "copies"),
+    [("xyzx", 3, [1, 1, 1]), ("xxxxyz", 3, [1, 1, 1]), ("xxxyy", 3, [1, 2]), ("xxxxyyzz", 5, [1, 2, 2])],
+)
+def test_the_copies_of_a_part_are_spread_over_the_zones_whatever_the_load(zones: str, replicas: int, copies) -> None:
+    zone_of = dict(zip("abcdefgh", zones, strict=False))
+    busy = routes_on([tuple(node for node in zone_of if zone_of[node] != "x")] * 3)
+    for nodes in choose_nodes(busy, zone_of, parts=4, replicas=replicas):
+        assert sorted(Counter(zone_of[node] for node in nodes).values()) == copies
+
+
+def test_within_a_zone_parts_go_to_the_nodes_with_the_fewest_logs() -> None:
+    chosen = choose_nodes(NO_ROUTES, {"a": "x", "b": "y", "c": "z", "d": "x"}, parts=2, replicas=3)
+    assert chosen == [("a", "b", "c"), ("b", "c", "d")]
 
 
 def test_the_ports_of_all_logs_of_nine_nodes_on_one_machine_differ() -> None:

@@ -3,20 +3,31 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from lanyinglog.errors import BadRequest
 from lanyinglog.format.routes import NO_ROUTES, Routes
 from lanyinglog.net.address import CLIENT_PORT, LOG_PORT_OFFSET, LOG_PORT_STEP, PEER_PORT_OFFSET, PORT_MAX, Address
 
 
-def choose_nodes(routes: Routes, candidates: Sequence[str], *, parts: int, replicas: int) -> list[tuple[str, ...]]:
-    """For each part of a new log, the ``replicas`` among ``candidates`` that run the fewest logs."""
+def choose_nodes(
+    routes: Routes, zones: Mapping[str, str | None], *, parts: int, replicas: int
+) -> list[tuple[str, ...]]:
+    """For each part of a new log, its ``replicas`` nodes. ``zones`` has the zone of each candidate.
+
+    Each copy goes to a zone that has the fewest copies of its part, and there to the node that runs the fewest logs.
+    The nodes without a zone count as one zone.
+    """
     load = Counter(node for route in routes for node in route.nodes)
     chosen = []
     for _ in range(parts):
-        chosen.append(tuple(sorted(sorted(candidates, key=lambda node: (load[node], node))[:replicas])))
-        load.update(chosen[-1])
+        nodes: set[str] = set()
+        for _ in range(replicas):
+            copies = Counter(zones[node] for node in nodes)
+            _, _, best = min((copies[zones[node]], load[node], node) for node in zones.keys() - nodes)
+            nodes.add(best)
+        chosen.append(tuple(sorted(nodes)))
+        load.update(nodes)
     return chosen
 
 
