@@ -19,11 +19,16 @@ from lanyinglog.format.content import MessageKey, Payload, encode_message_key, e
 from lanyinglog.format.notifications import notification
 from lanyinglog.models.encoding import is_table_class, objects_in
 from lanyinglog.push.outbox import TABLE_NAME, check_outbox_topic
+from lanyinglog.push.sql_transactions import is_outside_transaction, packages_of
 
 __all__ = ["insert", "notify"]
 
 _TRACED = Source(BatchOptions())
 _NOT_ASYNC = "the outbox needs a blocking connection; with SQLAlchemy: await session.run_sync(outbox.insert, ...)"
+_NO_TRANSACTION = (
+    "the outbox needs a transaction, but this connection is in autocommit mode and has none, so the message would be"
+    " published even if your change fails. Begin one around both; in Django: with transaction.atomic()"
+)
 
 
 def insert(
@@ -38,8 +43,10 @@ def insert(
 
     ``connection`` is a DB-API connection or cursor, Django's ``connection``, or SQLAlchemy's ``Connection`` or
     ``Session``. The other arguments, and the errors for an invalid message, are those of `lanyinglog.Client.publish`.
-    A key must be UTF-8. A ``Session`` is flushed first.
+    A key must be UTF-8. A ``Session`` is flushed first. Raises `BadRequest` if the connection is known to be outside
+    a transaction, as Django's is without ``atomic``.
     """
+    _require_transaction(connection)
     if _flush(connection):
         _load_expired(connection, payload)
     call = prepare_one(_TRACED, check_outbox_topic(topic), payload, key, headers)
@@ -60,6 +67,7 @@ def notify(connection: Any, /, user: str, title: str = "", **options: Any) -> No
     """Inserts a notification, which is sent if the transaction commits. ``connection`` is as for `insert`, and the
     other arguments are those of `lanyinglog.notification`.
     """
+    _require_transaction(connection)
     _flush(connection)
     fields = json.loads(notification(user, title, **options)[1])
     _insert_row(connection, {"notify_user": fields.pop("user"), "payload": encode_payload(fields, None)[0].decode()})
@@ -72,29 +80,54 @@ def _key_as_text(key: MessageKey) -> str:
     return text
 
 
-def _packages_of(connection: Any) -> list[str]:
-    return [base.__module__.partition(".")[0] for base in type(connection).__mro__]
+def _require_transaction(connection: Any) -> None:
+    """Raises `BadRequest` if ``connection`` is known to commit the outbox's row by itself. The message would then be
+    published even if the change that it announces fails.
+    """
+    if inspect.iscoroutinefunction(getattr(connection, "execute", None)):
+        raise TypeError(_NOT_ASYNC)
+    if not is_outside_transaction(connection):
+        return
+    # Some transactions begin only with their first statement: psycopg2's ``with connection``, and SQLAlchemy's.
+    _execute(connection, "SELECT 1", {})
+    if is_outside_transaction(connection):
+        raise BadRequest(_NO_TRANSACTION)
 
 
 def _insert_row(connection: Any, row: Mapping[str, object]) -> None:
-    packages = _packages_of(connection)
-    insert_into = f"INSERT INTO {TABLE_NAME} ({', '.join(row)}) VALUES"
-    if "sqlalchemy" in packages and hasattr(connection, "execute"):
-        statement = sys.modules["sqlalchemy"].text(f"{insert_into} ({', '.join(f':{name}' for name in row)})")
-        _refuse_awaitable(connection.execute(statement, row))
-        return
-    styles = [getattr(sys.modules.get(package), "paramstyle", None) for package in packages]
-    statement = f"{insert_into} ({', '.join(['?' if 'qmark' in styles else '%s'] * len(row))})"
-    if hasattr(connection, "cursor") and callable(connection.cursor):
+    if _is_sqlalchemy(connection):
+        places = [f":{name}" for name in row]
+    elif any(getattr(sys.modules.get(package), "paramstyle", None) == "qmark" for package in packages_of(connection)):
+        places = ["?"] * len(row)
+    else:
+        places = ["%s"] * len(row)
+    _execute(connection, f"INSERT INTO {TABLE_NAME} ({', '.join(row)}) VALUES ({', '.join(places)})", row)
+
+
+def _is_sqlalchemy(connection: Any) -> bool:
+    return "sqlalchemy" in packages_of(connection) and hasattr(connection, "execute")
+
+
+def _execute(connection: Any, statement: str, values: Mapping[str, object]) -> None:
+    """Runs ``statement``, whose placeholders are those that ``connection`` takes, and discards its result."""
+    if _is_sqlalchemy(connection):
+        _refuse_awaitable(connection.execute(sys.modules["sqlalchemy"].text(statement), values)).close()
+    elif hasattr(connection, "cursor") and callable(connection.cursor):
         cursor = _refuse_awaitable(connection.cursor())
         if inspect.iscoroutinefunction(cursor.execute):
             raise TypeError(_NOT_ASYNC)
         with closing(cursor):
-            cursor.execute(statement, tuple(row.values()))
+            _execute_on_cursor(cursor, statement, values)
     elif hasattr(connection, "execute"):
-        _refuse_awaitable(connection.execute(statement, tuple(row.values())))
+        _execute_on_cursor(connection, statement, values)
     else:
         raise TypeError(f"the outbox needs the connection of your transaction, not a {type(connection).__name__}")
+
+
+def _execute_on_cursor(cursor: Any, statement: str, values: Mapping[str, object]) -> None:
+    _refuse_awaitable(cursor.execute(statement, tuple(values.values())))
+    if statement.startswith("SELECT"):  # MySQL's Connector/Python takes no further statement while a row is unread
+        cursor.fetchall()
 
 
 def _flush(connection: Any) -> bool:
@@ -104,7 +137,7 @@ def _flush(connection: Any) -> bool:
     two transactions that change one row can be in the other order than their commits. And a new row that
     is the payload gets its id only by the flush.
     """
-    if "sqlalchemy" not in _packages_of(connection) or not hasattr(connection, "flush"):
+    if "sqlalchemy" not in packages_of(connection) or not hasattr(connection, "flush"):
         return False
     try:
         _refuse_awaitable(connection.flush())

@@ -284,6 +284,65 @@ def test_a_session_writes_its_changes_before_their_message_also_from_a_listener(
     assert tables == ["orders", "lanyinglog_outbox", "lanyinglog_outbox"]
 
 
+@on_each_database
+@pytest.mark.parametrize("kind", ["Connection", "Session", "driver", "cursor"])
+def test_in_autocommit_mode_the_helper_needs_an_open_transaction(shop: Shop, kind: str) -> None:
+    with shop.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        driver = connection.connection.driver_connection
+        with Session(connection) as session, closing(driver.cursor()) as cursor:
+            through = {"Connection": connection, "Session": session, "driver": driver, "cursor": cursor}[kind]
+            with pytest.raises(BadRequest, match="needs a transaction"):
+                outbox.insert(through, shop.topic, "refused")
+            with pytest.raises(BadRequest, match="needs a transaction"):
+                outbox.notify(through, "anna", "refused")
+            for end in ("ROLLBACK", "COMMIT"):
+                cursor.execute("BEGIN")
+                outbox.insert(through, shop.topic, end)
+                cursor.execute(end)
+    assert shop.execute("SELECT payload FROM lanyinglog_outbox") == [("COMMIT",)]
+
+
+@on_each_database
+def test_the_helper_may_be_the_first_statement_of_an_implicit_transaction(shop: Shop) -> None:
+    with shop.engine.connect() as connection:
+        driver = connection.connection.driver_connection
+        outbox.insert(driver, shop.topic, "rolled back")
+        driver.rollback()
+        outbox.insert(connection, shop.topic, "rolled back")
+    assert shop.left() == []
+
+
+def test_a_transaction_that_begins_with_its_first_statement_counts(shop: Shop) -> None:
+    """This is SQLAlchemy's recipe for SQLite: the driver is in autocommit mode, and a listener sends BEGIN."""
+    engine = sql.create_engine(shop.url, connect_args={"isolation_level": None}, poolclass=sql.NullPool)
+    sql.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    with engine.connect() as connection:
+        outbox.insert(connection, shop.topic, "rolled back")
+    assert shop.left() == []
+
+
+DJANGO_SETUP = """
+import sys, types, pytest
+from django.conf import settings
+from django.db import connection
+from lanyinglog import BadRequest, outbox
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
+for through in (connection, connection.cursor()):
+    with pytest.raises(BadRequest, match="atomic"):
+        outbox.insert(through, "orders", "refused")
+Order = types.SimpleNamespace(objects=types.SimpleNamespace(create=lambda item: types.SimpleNamespace(id=42)))
+"""
+
+
+def test_django_needs_atomic_as_the_guide_shows(shop: Shop) -> None:
+    """It runs in a process of its own, because Django's settings are global."""
+    pytest.importorskip("django")
+    view = re.findall(r"```python\n(.*?)```", PAGE, re.S)[1]
+    subprocess.run([sys.executable, "-c", DJANGO_SETUP + view, shop.engine.url.database], check=True)
+    assert [json.loads(payload) for (payload,) in shop.execute("SELECT payload FROM lanyinglog_outbox")] == [{"id": 42}]
+
+
 def test_the_helper_refuses_what_could_never_be_published(shop: Shop) -> None:
     class AsyncCursor:
         async def execute(self, *_: object) -> None: ...

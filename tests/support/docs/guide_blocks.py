@@ -133,7 +133,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
     "mqtt.md": {_PYTHON: _GUIDES, "Backlog MqttHost": NotRun("it needs a Tasmota device")},
     "notifications.md": {_PYTHON: _GUIDES},
     "operations.md": {"backup rescue": _RECOVERY, "kept.jsonl": _RECOVERY},
-    "outbox.md": dict.fromkeys(("import sqlite3", "BEGIN;", "[outbox]"), _OUTBOX),
+    "outbox.md": dict.fromkeys(("import sqlite3", "from django.db", "BEGIN;", "[outbox]"), _OUTBOX),
     "permissions.md": {Every("sh"): RunBy("docs/test_production.py")},
     "presence.md": {_PYTHON: _GUIDES},
     "production.md": {Every("python sh"): RunBy("docs/test_production.py")},
