@@ -167,7 +167,7 @@ def test_a_backup_and_an_extract_of_the_archive_can_be_restored(cluster: Cluster
     cli(cluster, "publish", "kept.tea", "pu-erh")
     cli(cluster, "backup", tmp_path / "backup")
     cli(cluster, "archive", "run", tmp_path / "archive", "--once")
-    assert run("archive", "extract", str(tmp_path / "archive"), str(tmp_path / "extract")).code == 0
+    assert run("archive", "extract", str(tmp_path / "archive"), str(tmp_path / "extract"), "--until=end").code == 0
     for name in ("backup", "extract"):
         copy = Cluster(tmp_path / f"of-{name}", free_port(nodes=1))
         cli(copy, "restore", tmp_path / name, "--nodes", 1, "--port", copy.port, "--drill")

@@ -4,13 +4,16 @@
 2. The logs that are cut at a seq are rebuilt (`replaying`). The first of them gives the time, unless there is one.
 3. ``main`` is rebuilt. Its routes at the cut say which other logs the cluster had.
 4. Those are rebuilt at the same time, or to their ends.
+5. If no cut was asked for, and the ends differ (`uneven_ends`), all are rebuilt again at the earliest end. That is an
+   error if it would drop messages, because only the user can choose between those and logs that agree.
 
 Whatever the result lacks or undoes is an error, with the `nearest_times` that work, or one of `Extraction.warnings`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+import shutil
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from lanyinglog.archive.catalog import Folder, is_skipped
@@ -20,6 +23,7 @@ from lanyinglog.archive.layout import NotRestorable, log_folder
 from lanyinglog.archive.nearest_times import nearest_times
 from lanyinglog.archive.object_store import ObjectStore
 from lanyinglog.archive.replaying import ClockAhead, Cut, Progress, Rebuilt, rebuild
+from lanyinglog.archive.uneven_ends import CommonEnd, common_end
 from lanyinglog.errors import ConfigError
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN, LogRoute
@@ -34,7 +38,8 @@ class Extraction:
     """Rebuilds all logs of a cluster from an archive into ``directory``.
 
     The logs in ``seqs`` are cut after those seqs. The others are cut at ``time``, or else at the time of the first of
-    those seqs, or else not at all. Raises `NotRestorable` and `ConfigError`.
+    those seqs, or else at the last moment that all have. With ``to_ends``, each goes to its own end. Raises
+    `NotRestorable` and `ConfigError`.
     """
 
     def __init__(
@@ -47,6 +52,7 @@ class Extraction:
         era: str | None,
         skip: Collection[str],
         progress: Progress,
+        to_ends: bool = False,
     ) -> None:
         self._store = store
         self._directory = directory
@@ -55,6 +61,7 @@ class Extraction:
         self._seqs = seqs
         self._named_era = era
         self._skip = skip
+        self._to_ends = to_ends
         self._is_time_exact = True
         self._removed_later: set[str] = set()
         self.warnings: list[str] = []
@@ -67,6 +74,16 @@ class Extraction:
 
     def run(self) -> list[Rebuilt]:
         """Writes each log into a subdirectory of its name, and returns them, ``main`` first."""
+        logs = self._rebuild_all()
+        if self._time is None:
+            logs = self._settle_ends(logs)
+        self._warn_of_other_histories()
+        for log in logs:
+            self.warnings += [f"{why}; it was not needed" for why in log.folder.damage]
+        self.warnings.append(RIGHTS_GO_BACK)
+        return logs
+
+    def _rebuild_all(self) -> list[Rebuilt]:
         at_seqs = {name: self._rebuild_at_seq(name, seq) for name, seq in self._seqs.items()}
         if MAIN in at_seqs:
             main = at_seqs.pop(MAIN)
@@ -83,13 +100,32 @@ class Extraction:
         if at_seqs:
             name = next(iter(at_seqs))
             raise ConfigError(f"--until {name}:{self._seqs[name]}: that log does not exist where main is cut")
-        self._warn_of_other_histories()
-        if self._time is None:
-            self._warn_of_different_ends(logs)
-        for log in logs:
-            self.warnings += [f"{why}; it was not needed" for why in log.folder.damage]
-        self.warnings.append(RIGHTS_GO_BACK)
         return logs
+
+    def _settle_ends(self, logs: list[Rebuilt]) -> list[Rebuilt]:
+        """Returns ``logs``, which go to their own ends, or else those of the last moment that they have in common."""
+        end = common_end(logs, self._directory)
+        if not end.later_messages:
+            return logs
+        complete = f"the log {end.shortest} is complete only until {utc_time(end.time)}"
+        longer = ", ".join(end.later_messages)
+        if self._to_ends:
+            self.warnings.append(f"{complete}, and may lack what belongs to later changes of {longer}")
+            return logs
+        if any(end.later_messages.values()):
+            raise _choice_needed(complete, end)
+        for log in logs:
+            shutil.rmtree(self._directory / log.folder.log)
+        self._time = end.time
+        self.warnings = [  # the others come again
+            f"{complete}, so all logs end there. That drops no message, but later changes of {longer}, such as"
+            " acknowledgements or settings. --until end keeps them"
+        ]
+        try:
+            return self._rebuild_all()
+        except NotRestorable as error:
+            error.advice += "; or let each log go to its own end with --until end"
+            raise
 
     def _rebuild_at_seq(self, name: str, seq: int) -> Rebuilt:
         named = [folder for folder in self._folders if folder.log == name]
@@ -195,14 +231,15 @@ class Extraction:
                     f"this is era {self._main.era}. The archive has another cluster: --era {other.era}"
                 )
 
-    def _warn_of_different_ends(self, logs: Sequence[Rebuilt]) -> None:
-        """Adds a warning if one log ends before messages of the others. They are not cut at the earliest end, because
-        that would drop up to a minute of them, even if that log was only idle.
-        """
-        first = min(logs, key=lambda log: log.time)
-        longer = [log.folder.log for log in logs if min(log.last_timestamp, log.time) > first.time]
-        if longer:
-            self.warnings.append(
-                f"the log {first.folder.log} is complete only until {utc_time(first.time)}, and may lack what belongs"
-                f" to later messages of {', '.join(longer)}. For logs that agree, give --until {utc_time(first.time)}"
-            )
+
+def _choice_needed(complete: str, end: CommonEnd) -> ConfigError:
+    counts = ", ".join(f"{messages:,} of {log}" for log, messages in end.later_messages.items() if messages)
+    total = sum(end.later_messages.values())
+    error = ConfigError(
+        f"{complete}, and cutting all logs there would drop {total:,} of the archived messages ({counts})"
+    )
+    error.advice = (
+        f"for logs that agree, give --until {utc_time(end.time)}. To keep every message, give --until end: then a job"
+        " may be finished although its result is missing"
+    )
+    return error

@@ -43,6 +43,10 @@ class Cut:
             return False
         return self.seq is None or base.last_seq <= self.seq
 
+    def excludes(self, timestamp: int) -> bool:
+        """Whether the log ends before an entry with ``timestamp``."""
+        return self.time is not None and timestamp > self.time
+
     def __str__(self) -> str:
         if self.time is not None:
             return utc_time(self.time)
@@ -53,15 +57,12 @@ class Cut:
 
 @dataclass(frozen=True, slots=True)
 class Rebuilt:
-    """A log that is complete up to ``time``. If its timestamps are ahead, that is only the time of the upload.
-    ``last_timestamp`` is that of its last message.
-    """
+    """A log that is complete up to ``time``. If its timestamps are ahead, that is only the time of the upload."""
 
     folder: Folder
     commit: int
     time: int
     is_ahead: bool
-    last_timestamp: int
     routes: Routes
 
 
@@ -71,8 +72,8 @@ def rebuild(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Re
         if not cut.follows(base):
             continue
         if _download(folder, base, directory, progress):
-            with _opened(directory) as store:
-                copy = _Copy(store, base.commit)
+            with opened(directory) as store:
+                copy = GrowingCopy(store, base.commit)
                 # After its last message, a base may have the very purge that is to be undone.
                 if copy.machine.last_seq != cut.seq or base.timestamp <= copy.machine.last_timestamp:
                     entries = folder.entries_after(copy.machine.applied, cut.time or 0)
@@ -85,7 +86,8 @@ def rebuild(folder: Folder, cut: Cut, directory: Path, progress: Progress) -> Re
     raise NotRestorable(f"the log {folder.log} has no usable base from before {cut}")
 
 
-def _opened(directory: Path) -> closing[LmdbStore]:
+def opened(directory: Path) -> closing[LmdbStore]:
+    """Opens the verified copy of a log in ``directory``."""
     identity, _ = backup.peek(directory)
     return closing(LmdbStore.open(directory, **asdict(identity), create=False))
 
@@ -103,14 +105,14 @@ def _rebuild_from_start(folder: Folder, cut: Cut, directory: Path, progress: Pro
         source = Path(scratch, "base")
         if not _download(folder, base, source, progress):
             return None
-        with _opened(source) as later:
+        with opened(source) as later:
             first_index, _ = later.bounds()
             if first_index != 1:
                 return None
             stored = ((later.entry(index), base.made) for index in range(1, base.commit + 1))
             with closing(LmdbStore.open(directory, **asdict(later.identity))) as store:
                 entries = chain(stored, folder.entries_after(base.commit))
-                return _advance(_Copy(store, 0), entries, folder, base, cut, progress)
+                return _advance(GrowingCopy(store, 0), entries, folder, base, cut, progress)
 
 
 def _download(folder: Folder, base: Base, directory: Path, progress: Progress) -> bool:
@@ -135,7 +137,7 @@ def _download(folder: Folder, base: Base, directory: Path, progress: Progress) -
 
 
 def _advance(
-    copy: _Copy, entries: Iterable[tuple[Entry, int]], folder: Folder, base: Base, cut: Cut, progress: Progress
+    copy: GrowingCopy, entries: Iterable[tuple[Entry, int]], folder: Folder, base: Base, cut: Cut, progress: Progress
 ) -> Rebuilt:
     machine = copy.machine
     progress(f"log {folder.log}: reading the entries after its base")
@@ -149,7 +151,7 @@ def _advance(
         entries = ()
     for entry, entry_uploaded in entries:
         own = parse_entry(entry.command).timestamp  # also of a purge, unlike the machine's; 0 for a no-op
-        if cut.time is not None and own > cut.time:
+        if cut.excludes(own):
             complete = max(timestamp, folder.confirmed_until(machine.applied))
             _check_clock(folder, cut, machine, complete, own - entry_uploaded)
             is_reached = True
@@ -171,7 +173,7 @@ def _advance(
         time = max(time, folder.confirmed_until(machine.applied))
         _check_end(folder, cut, machine, time)
     copy.flush()
-    return Rebuilt(folder, machine.applied, cut.time or time, is_ahead, machine.last_timestamp, machine.logs.routes)
+    return Rebuilt(folder, machine.applied, cut.time or time, is_ahead, machine.logs.routes)
 
 
 def _check_end(folder: Folder, cut: Cut, machine: StateMachine, complete: int) -> None:
@@ -203,8 +205,8 @@ def _check_clock(folder: Folder, cut: Cut, machine: StateMachine, complete: int,
         raise error
 
 
-class _Copy:
-    """A downloaded base to which entries are appended and applied, as its node did. It also trims as that did, and so
+class GrowingCopy:
+    """A copy of a log to which entries are appended and applied, as its node did. It also trims as that did, and so
     needs no more disk.
     """
 

@@ -32,6 +32,7 @@ from lanyinglog.format.levels import ALIKE_SINCE, DELAY_OUTCOMES_SINCE, END_USER
 from lanyinglog.format.notifications import NOTIFY_TOPIC
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.results import Stored
+from lanyinglog.machine.commands import KIND_DELAY, KIND_DELAY_FOR, KIND_KEYED_DELAY
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.machine.tables import parse_changes
 
@@ -318,6 +319,19 @@ def _count_in(batch: bytes) -> int:
     if skimmed is None:
         return 0
     return sum(count for _, count, _, _ in skimmed[2])
+
+
+def messages_delayed_by(kind: int, body: bytes) -> int:
+    """The number of messages that a command delays, which is 0 for a command of any other kind."""
+    if kind == KIND_KEYED_DELAY and len(body) >= _KEYED.size:
+        _, has_duration = _KEYED.unpack_from(body)
+        kind = KIND_DELAY_FOR if has_duration else KIND_DELAY
+        body = body[_KEYED.size :]
+    if kind == KIND_DELAY_FOR:
+        return _count_in(body[_DELAY.size + KEY.size :])
+    if kind == KIND_DELAY:
+        return _count_in(body[KEY.size :])
+    return 0
 
 
 def encode_shorten(key: bytes, *, before: bytes, after: bytes) -> bytes:

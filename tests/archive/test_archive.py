@@ -6,7 +6,6 @@ import shutil
 from contextlib import AsyncExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -16,12 +15,10 @@ from support.cli_process import run
 from lanyinglog.archive import log_archiver, replaying
 from lanyinglog.archive.archiver import Archiver
 from lanyinglog.archive.catalog import all_folders, numbers_in
-from lanyinglog.archive.extraction import Extraction
 from lanyinglog.archive.layout import NS, EntryRange, NotRestorable, write_object
 from lanyinglog.archive.log_archiver import ArchiveContext
 from lanyinglog.archive.object_store import ArchiveUnavailable
 from lanyinglog.archive.pruning import prune
-from lanyinglog.archive.replaying import Rebuilt
 from lanyinglog.cli.commands.archive import _described
 from lanyinglog.cli.erasure_time import with_archives
 from lanyinglog.diagnostics.archive_checks import check_archives
@@ -199,16 +196,6 @@ def test_a_later_era_gets_a_warning(log, new_log):
     new_log(OLD, NEW).run_once(40)
     extracted(log, 5)
     assert f"era {NEW} came later" in log.warnings[0]
-
-
-@pytest.mark.parametrize(("other_ends", "warns"), [(10, False), (15, True)])
-def test_logs_that_end_at_different_times_get_a_warning(log, tmp_path, other_ends, warns):
-    extraction = Extraction(log.archive, tmp_path, time=None, seqs={}, era=None, skip=(), progress=print)
-    ends = {"main": (11, 10), "orders": (16, other_ends)}
-    extraction._warn_of_different_ends(
-        [Rebuilt(SimpleNamespace(log=name), 1, at * NS, False, last * NS, None) for name, (at, last) in ends.items()]
-    )
-    assert [f"--until {utc_time(11 * NS)}" in warning for warning in extraction.warnings] == [True] * warns
 
 
 @pytest.mark.parametrize(("time", "is_clear"), [("10-25T02:30", False), ("03-29T02:30", False), ("10-25T03:30", True)])

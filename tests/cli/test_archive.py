@@ -156,6 +156,40 @@ def test_a_missing_log_is_an_error_unless_it_was_skipped(shop):
     assert "--skip orders" in shop.shell("archive extract lean missing", 4).err
 
 
+def archive_with_shorter_log(shop, name, log, change):
+    """Makes the archive ``name``, in which ``log`` ends before the command ``change``, and the other log after it."""
+    shop.shell(f"archive run {name} --once")
+    [folder] = (shop.directory / name).glob(f"{log}*")
+    earlier = shutil.copytree(folder, shop.directory / f"{name}-{log}")
+    changed = shop.shell(change)
+    shop.shell(f"archive run {name} --once")
+    shutil.rmtree(folder)
+    earlier.rename(folder)
+    return changed
+
+
+def test_logs_that_end_apart_need_a_choice_if_a_common_cut_would_drop_messages(shop):
+    seq = archive_with_shorter_log(shop, "uneven", "orders", "publish invoices paid").rows[0]["last_seq"]
+    refused = shop.shell("archive extract uneven chosen", 2).err
+    assert not list(shop.directory.glob("chosen*"))
+    common, end = re.findall(r"--until ([\w:.-]*\w)", refused)
+    cut, whole = (shop.shell(f"archive extract uneven until-{until} --until {until}") for until in (common, end))
+    assert cut.rows[0]["last_seq"] < seq <= whole.rows[0]["last_seq"]
+    assert f"drop {whole.rows[0]['last_seq'] - cut.rows[0]['last_seq']} of the archived messages" in refused
+    assert "orders is complete only until" in whole.err
+
+
+def test_logs_that_end_apart_are_cut_together_if_that_drops_no_message(shop):
+    """Only ``orders`` goes on here, because an archiver's report is a message of ``main``."""
+    archive_with_shorter_log(shop, "quiet", "main", "log set --log orders --max-age 31m")
+    cut, whole = (
+        shop.shell("archive extract quiet quiet-cut"),
+        shop.shell("archive extract quiet quiet-all --until end"),
+    )
+    assert cut.rows[0]["until"] == cut.rows[1]["until"] and "drops no message" in cut.err
+    assert cut.rows[1]["commit"] < whole.rows[1]["commit"]
+
+
 @pytest.mark.parametrize(
     ("line", "code", "cause"),
     [
@@ -166,6 +200,7 @@ def test_a_missing_log_is_an_error_unless_it_was_skipped(shop):
         ("info absent", 4, "no archive"),
         ("extract $ARCHIVE b --until 17", 2, "LOG:SEQ"),
         ("extract $ARCHIVE b --until quotes:1", 2, "no log quotes"),
+        ("extract $ARCHIVE b --until end --until orders:1", 2, "can't be combined"),
         ("extract $ARCHIVE b --era 1", 2, "has only"),
         ("extract $ARCHIVE before", 2, "not empty"),
     ],
@@ -189,7 +224,7 @@ def test_a_log_of_a_reused_name_has_its_own_folder(shop):
     assert removed.rows[1]["last_seq"] == len(ORDERS) and "orders was removed" in removed.err
     assert (len(created.rows), changed.rows[1]["last_seq"]) == (1, 0)
     shop.shell("restore log_set --live --data young --id n1 --cluster young --peers n1=127.0.0.1:7520")
-    assert shop.shell("archive extract $ARCHIVE second").rows[1]["last_seq"] == 1
+    assert shop.shell("archive extract $ARCHIVE second --until end").rows[1]["last_seq"] == 1
     assert "--era" in shop.shell("archive extract $ARCHIVE first --until orders:1", 2).err
     era = shop.shell("archive info $ARCHIVE").rows[1]["era"]
     assert shop.shell(f"archive extract $ARCHIVE first --until orders:1 --era {era}").rows[1]["last_seq"] == len(ORDERS)

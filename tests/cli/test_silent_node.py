@@ -256,7 +256,7 @@ def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, ca
         until(
             lambda: any(
                 row["log"] == "quotes" and row["last_seq"] >= seq
-                for row in sites.run(f"archive extract archive x{next(targets)}").rows
+                for row in sites.run(f"archive extract archive x{next(targets)} --until end").rows
             )
         )
         assert [name for name, process in started.items() if process.poll() is not None] == []

@@ -157,7 +157,7 @@ def _destroy_under_load(deployment: Deployment) -> dict[str, float]:
     destroyed_at, place, lost_s = time.time_ns(), deployment.directory, {}
     for node in NODES:
         shutil.rmtree(deployment.files / node / "data")
-    deployment.run(f"archive extract {ADDRESS}", place / "last")
+    deployment.run(f"archive extract {ADDRESS} --until end", place / "last")
     deployment.environment = {key: one for key, one in deployment.environment.items() if "_TLS_" not in key}
     port = reserve_cluster_ports(deployment.stack, nodes=1, logs=1)
     deployment.run(f"restore --live --nodes 1 --port {port} --dir", place / "new", place / "last")

@@ -195,7 +195,9 @@ class Deployment:
             Path(copy, "archive.tar").write_bytes(base64.b64decode(packed))
             try:
                 image.execute("tar", "-xf", f"{copy}/archive.tar", "-C", copy)
-                rows = _lanyinglog("archive", "extract", f"{copy}/archive", f"{copy}/backup").splitlines()
+                rows = _lanyinglog(
+                    "archive", "extract", f"{copy}/archive", f"{copy}/backup", "--until=end"
+                ).splitlines()
             except RuntimeError:  # a log has no base yet, or the archive changed while it was copied
                 return False
         ends = {row["log"]: row["last_seq"] for row in map(json.loads, rows)}

@@ -169,7 +169,7 @@ class _Services:
 
         def unarchived() -> object:
             with tempfile.TemporaryDirectory() as place:
-                done = self._sites.attempt(f"archive extract {self._archive} {place}")
+                done = self._sites.attempt(f"archive extract {self._archive} {place} --until end")
             ends = {row["log"]: row["last_seq"] for row in map(json.loads, done.stdout.splitlines())}
             return any(ends.get(log, 0) < acks[log][-1][0] for log in LOGS) and f"archived: {ends} {done.stderr!r}"
 

@@ -53,6 +53,6 @@ def archive(deployment: Deployment) -> Iterator[None]:
     wait_until(lambda: [f"the archive of {log} is behind" for log in LOGS if is_behind(log)])
     process.terminate()
     require(process.wait(WAIT_S_MAX) == 0, "the archiver did not stop cleanly")
-    rows = deployment.run("archive extract", address, deployment.directory / "extracted")
+    rows = deployment.run("archive extract --until end", address, deployment.directory / "extracted")
     extracted = {row["log"]: row["last_seq"] for row in rows}
     require(all(extracted[log] >= acknowledged[log] for log in LOGS), f"it has {extracted}, and not {acknowledged}")

@@ -58,6 +58,7 @@ PROGRESS_S = 3.0
 OUTAGE_S = 300.0
 """How long a store that has answered may fail before a command that reads it gives up."""
 DURATION_S_MAX = 36_525 * 86_400
+_END = "end"
 
 
 def _with_store(function: Callable[..., Any]) -> Any:
@@ -231,9 +232,9 @@ def _described(folder: Folder) -> dict[str, Any]:
 @click.option(
     "--until",
     multiple=True,
-    metavar="TIME|LOG:SEQ",
+    metavar="TIME|LOG:SEQ|end",
     help="The moment, such as 2027-01-05T14:02:00+08:00 or -10m, or that of a seq. Repeat it to give several logs a seq"
-    " and the others a time.  [the end of each log]",
+    " and the others a time. With end, each log goes to its own end.  [the last moment of all logs]",
 )
 @click.option("--era", metavar="ERA", help="Which history, if several cover the moment.")
 @_skip_option
@@ -244,15 +245,19 @@ def extract(
     """Write a backup of one moment in ARCHIVE to the new directory TARGET, for restore. It needs no cluster.
 
     Exits with 4, and names the nearest times that work, if the archive does not cover the moment or is damaged.
+    Without --until, it exits with 2 if one log ends before messages of another, and says how many those are.
     """
-    moment, seqs = _parse_until(until)
+    to_ends = until == (_END,)
+    moment, seqs = _parse_until(() if to_ends else until)
     use_one_arena()  # or the threads that download would each keep the memory of their largest objects
     with (
         _showing_progress(form) as progress,
         closing(RetryingStore(store, OUTAGE_S)) as retrying,
         store_backup.made_whole(target.absolute()) as aside,
     ):
-        extraction = Extraction(retrying, aside, time=moment, seqs=seqs, era=era, skip=skip, progress=progress)
+        extraction = Extraction(
+            retrying, aside, time=moment, seqs=seqs, era=era, skip=skip, progress=progress, to_ends=to_ends
+        )
         logs = extraction.run()
         manifests = [_finish(rebuilt, aside / rebuilt.folder.log, progress) for rebuilt in logs]
         if not logs[0].routes:
@@ -270,6 +275,8 @@ def extract(
 def _parse_until(texts: Sequence[str]) -> tuple[int | None, dict[str, int]]:
     moment, seqs = None, {}
     for text in texts:
+        if text == _END:
+            raise ConfigError("--until end is for all logs, so it can't be combined with another --until")
         _refuse_unclear_time(text)
         if found := re.fullmatch(f"(?P<log>{LOG_PATTERN}):(?P<seq>[0-9]{{1,19}})", text):
             seqs[found["log"]] = int(found["seq"])
