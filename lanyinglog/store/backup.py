@@ -174,20 +174,8 @@ def _changed(unprotected: str) -> SourceChanged:
     )
 
 
-def take(
-    source: Path, target: Path, *, committed: int, made: str, content: Content, trim: FinishTrim | None = None
-) -> Manifest:
-    """Makes a backup of the log in the directory ``source``, as `take_from` does. ``committed`` is an index that the
-    node called committed before this call, or 0 if nobody asked. Also raises `SourceChanged`."""
-
-    def copy(write: Write) -> int:
-        _copy_directory(source, write)
-        return committed
-
-    return take_from(copy, target, source=str(source), made=made, content=content, trim=trim)
-
-
-def _copy_directory(source: Path, write: Write) -> None:
+def copy_directory(source: Path, write: Write) -> None:
+    """Passes a hot copy of the log in the directory ``source`` to ``write``. Also raises `SourceChanged`."""
     peek(source)
     directory, data = str(source), str(source / layout.DATA_FILE)
     newest = wal.load(directory)
@@ -226,36 +214,30 @@ def files_in(directory: Path) -> Iterator[Write]:
         yield write
 
 
-def take_from(
-    copy: Callable[[Write], int],
-    target: Path,
-    *,
-    source: str,
-    made: str,
-    content: Content,
-    trim: FinishTrim | None = None,
-) -> Manifest:
-    """Makes a backup at ``target``, which must be absent or empty. After an error nothing is left behind.
-
-    ``copy`` writes all parts of a hot copy of the log that errors call ``source``. It returns an index that the node
-    called committed before the copy began, or 0. The stored commit index may be higher.
-    """
-    with made_whole(target) as aside:
-        with files_in(aside) as write:
-            committed = copy(write)
-        return finish(aside, committed, source=source, made=made, content=content, trim=trim)
-
-
 def finish(
     aside: Path, committed: int, *, source: str, made: str, content: Content, trim: FinishTrim | None
 ) -> Manifest:
-    """Makes the hot copy in ``aside`` a backup. It is still a valid copy after `layout.UnknownFormat` or
-    `UnsupportedVersion`, which say that a later release wrote it.
+    """Makes the hot copy in ``aside`` a backup, by `accept_copy` and `seal`."""
+    accept_copy(aside, source=source)
+    return seal(aside, committed, made=made, content=content, trim=trim)
+
+
+def accept_copy(aside: Path, *, source: str) -> tuple[Identity, LogState]:
+    """Verifies that the hot copy in ``aside`` can become a backup of the log that errors call ``source``. It is still a
+    valid copy after `layout.UnknownFormat`, which says that a later release wrote it.
     """
     check_copy(aside, source=source)
     identity, state = peek(aside)
     if state.installing:
         raise StoreError(f"{source} is being replaced by a snapshot: back up another node, or try again later")
+    return identity, state
+
+
+def seal(aside: Path, committed: int, *, made: str, content: Content, trim: FinishTrim | None) -> Manifest:
+    """Makes the accepted copy in ``aside`` a backup. ``committed`` is an index that its node called committed before
+    the copy began, or 0. The stored commit index may be higher.
+    """
+    identity, state = peek(aside)
     commit = kept_through(state, committed)
     first = _complete(aside, identity, commit, trim)
     meaning = content(aside, identity, commit)

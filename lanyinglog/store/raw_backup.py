@@ -67,7 +67,7 @@ def read_manifest(directory: Path) -> RawManifest:
 
 def copy(directory: Path, manifest: RawManifest, write: Write) -> int:
     """Passes the files of a raw backup to ``write``, as the node streamed them, checks their SHA-256, and returns the
-    commit index. It serves `backup.take_from`.
+    commit index.
     """
     for name, expected in ((WAL_FILE, manifest.wal_sha256), (DATA_FILE, manifest.sha256)):
         if expected is None:

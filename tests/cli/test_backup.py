@@ -7,7 +7,6 @@ import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import lmdb
@@ -336,7 +335,7 @@ def test_a_node_that_can_not_be_read_safely_is_asked_to_stream(
     def take(*_: object, **__: object) -> None:
         raise SourceChanged("it is mounted read-only")
 
-    monkeypatch.setattr(store_backup, "take", take)
+    monkeypatch.setattr(store_backup, "copy_directory", take)
     arguments = [str(tmp_path / "b"), "--data", str(cluster.directory / "n2" / "data"), "--server", cluster.server]
     assert backup.backup.main(arguments, standalone_mode=False) == 0
     assert store_backup.read_manifest(tmp_path / "b").node == "n2"
@@ -382,8 +381,9 @@ def test_a_follower_that_is_still_catching_up_is_not_copied(tmp_path: Path, monk
     monkeypatch.setattr(survey, "ask_local", lambda *_, **__: ([], rows))
     monkeypatch.setattr(backup_sources, "has_quorum", lambda rows: True)
     monkeypatch.setattr(backup_sources, "_copy_running", lambda log_directory, *_: log_directory)
-    job: Any = SimpleNamespace(log="main")
-    source: Any = backup_sources.FromDirectory(tmp_path / "c", open_cluster(tmp_path / "c")).take(job)
+    source: Any = backup_sources.FromDirectory(tmp_path / "c", open_cluster(tmp_path / "c")).copy(
+        "main", tmp_path / "b"
+    )
     assert source.parts[-3] == "n3"
 
 

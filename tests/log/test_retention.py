@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 from support.log.single_node import MESSAGE, publish, with_log
+from support.log_backup import back_up
 
 from lanyinglog.cli.recovery.backup_contents import finish_trim, replay
 from lanyinglog.errors import BadRequest, Trimmed
@@ -25,7 +26,6 @@ from lanyinglog.machine.members import Members
 from lanyinglog.node import erasing
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.messages import Heartbeat, Joined, Offer
-from lanyinglog.store import backup
 from lanyinglog.store.lmdb_store import LmdbStore
 from lanyinglog.store.verify import verify
 
@@ -135,7 +135,7 @@ async def test_a_backup_lacks_the_trimmed_entries_that_its_node_still_had(
     await with_log(tmp_path / "main", use)
     assert oldest[0] in (tmp_path / "main" / "data.mdb").read_bytes()
     copy = tmp_path / "backup"
-    manifest = backup.take(
+    manifest = back_up(
         tmp_path / "main", copy, committed=0, made="", content=lambda *log: replay(*log)[0], trim=finish_trim
     )
     assert oldest[0] not in (copy / "data.mdb").read_bytes()

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from store.logs import MAP_BYTES, applied, entries, entry
+from support.log_backup import back_up
 from support.prerequisites import needs
 
 from lanyinglog.errors import ConfigError, StoreError
@@ -32,7 +33,7 @@ def source(tmp_path: Path) -> Path:
 
 
 def _take(source: Path, target: Path, *, committed: int = 0) -> backup.Manifest:
-    return backup.take(source, target, committed=committed, made="now", content=lambda *_: NOTHING)
+    return back_up(source, target, committed=committed, made="now", content=lambda *_: NOTHING)
 
 
 @pytest.mark.parametrize(
@@ -103,7 +104,7 @@ def test_a_failure_leaves_nothing_behind(source: Path, tmp_path: Path) -> None:
         raise StoreError("it means nothing")
 
     with pytest.raises(StoreError, match="means nothing"):
-        backup.take(source, tmp_path / "b", committed=0, made="now", content=fail)
+        back_up(source, tmp_path / "b", committed=0, made="now", content=fail)
     assert [one.name for one in tmp_path.iterdir()] == ["log"]
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from store.logs import LmdbBackend, entry
+from support.log_backup import back_up
 
 from lanyinglog.errors import StorageFull, StoreError
 from lanyinglog.store import backup, erasure, layout, lmdb_store
@@ -191,7 +192,7 @@ def test_a_backup_has_neither_deleted_values_nor_the_keys_of_deleted_rows(log: M
         log.rows = {key: row for key, row in (log.rows | changes).items() if row is not None}
     summary = dict.fromkeys(("first_seq", "last_seq", "last_timestamp", "topics", "producers"), 0)
     log.store.close()
-    backup.take(log.directory, tmp_path / "backup", committed=0, made="", content=lambda *_: summary)
+    back_up(log.directory, tmp_path / "backup", committed=0, made="", content=lambda *_: summary)
     log.directory = tmp_path / "backup"
     assert sorted(one.name for one in log.directory.iterdir()) == [backup.MANIFEST_FILE, layout.DATA_FILE]
     assert not log.deleted() & log.in_files()

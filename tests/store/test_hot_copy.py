@@ -14,6 +14,7 @@ from typing import Any
 import lmdb
 import pytest
 from store.logs import LmdbBackend, applied, entry
+from support.log_backup import back_up, back_up_from
 from support.prerequisites import needs
 
 from lanyinglog.errors import StorageFull, StoreError
@@ -79,7 +80,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 
 def _take(source: Path, target: Path) -> backup.Manifest:
-    return backup.take(source, target, committed=9, made="now", content=lambda *_: NOTHING)
+    return back_up(source, target, committed=9, made="now", content=lambda *_: NOTHING)
 
 
 def _write_during_the_copy(monkeypatch: pytest.MonkeyPatch, node: Node) -> None:
@@ -113,7 +114,7 @@ def test_a_copy_has_the_log_of_its_beginning(store: LmdbStore, tmp_path: Path) -
             store.write(Writes(truncate_from=3, entries=[entry(3, command=os.urandom(1 << 20))]))
         return 4
 
-    backup.take_from(copy, tmp_path / "b", source="n1", made="now", content=lambda *_: NOTHING)
+    back_up_from(copy, tmp_path / "b", source="n1", made="now", content=lambda *_: NOTHING)
     assert [_entry_in(tmp_path / "b", index) for index in (3, 4)] == [LARGE, entry(4)]
 
 

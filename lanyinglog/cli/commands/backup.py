@@ -23,9 +23,9 @@ from lanyinglog.cli.options import (
     option,
     warn_if_typed,
 )
-from lanyinglog.cli.recovery.backing_up import BackupPlan, take_all, take_one
+from lanyinglog.cli.recovery.backing_up import BackupPlan, Taken, take_all, take_one
 from lanyinglog.cli.recovery.backup_contents import print_raw_summary, print_summary
-from lanyinglog.cli.recovery.backup_sources import FromData, FromDirectory, FromRaw, Source, Streamed, Taken
+from lanyinglog.cli.recovery.backup_sources import FromData, FromDirectory, FromRaw, Source, Streamed
 from lanyinglog.cli.terminal import output
 from lanyinglog.errors import (
     ConfigError,
@@ -70,8 +70,9 @@ def backup(
     """Back up a cluster's logs to the new directory TARGET, and verify every entry of the copy.
 
     With --server alone the backup is streamed over the network, which needs admin rights. With --dir or --data, run the
-    command on the node's machine. The backup contains every message acknowledged before it started. Without a
-    leader, it has all entries of its copy, and --dir chooses the most advanced one. Exits with 4 if a log is corrupt.
+    command on the node's machine. The backup contains every message acknowledged before it started, and all
+    its logs end at one moment. Without a leader, it has all entries of its copy, and --dir chooses the most advanced
+    one. Exits with 4 if a log is corrupt.
     """
     context = click.get_current_context()
     names_a_node = is_typed(context, "data") or is_typed(context, "node")
@@ -80,7 +81,7 @@ def backup(
     began = time.monotonic()
     made = datetime.now(UTC).isoformat(timespec="seconds")
     source = _source(context, directory=directory, node=node, data=data, server=server)
-    plan = BackupPlan(source, made, keep_uncommitted)
+    plan = BackupPlan(source, made, keep_uncommitted, form)
     data_is_one_log = data is not None and (data / DATA_FILE).is_file()
     try:
         if log is not None or data_is_one_log:
@@ -106,8 +107,6 @@ def _print_summary(manifests: list[Taken], target: Path, began: float, form: str
         print_summary(verified, {"backup": str(target)}, began, form)
     else:
         print_raw_summary(manifests, target, began, form)
-    if len(manifests) > 1 and output.is_table(form):
-        output.note("The logs were copied one after another, so they do not end at the same moment: see docs/backup.md")
 
 
 def _source(

@@ -1,8 +1,9 @@
 """The four places from which ``backup`` takes a log: `Streamed`, `FromData`, `FromDirectory` and `FromRaw`.
 
-The bytes come from a node's directory or over its client port (`lanyinglog.client.backup`), and
-`lanyinglog.store.backup` verifies the copy. Each source has two methods. ``take`` backs up one log, and ``for_route``
-returns the source for a log other than ``main``, which the chosen node may not have.
+The bytes come from a node's directory or over its client port (`lanyinglog.client.backup`), and `backing_up` verifies
+them. Each source has three methods. ``copy`` writes the files of one log into a directory. ``for_route`` returns the
+source for a log other than ``main``, which the chosen node may not have. ``running`` returns the client addresses of
+the cluster, or none if it is stopped.
 
 A node stores an entry before it learns of the commit. So unless a leader says what is committed, a backup keeps all
 entries of its copy, as the winner of the next election would.
@@ -21,7 +22,6 @@ from lanyinglog.cli import survey, tls_options
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import ClusterDirectory
 from lanyinglog.cli.options import servers_in
-from lanyinglog.cli.recovery.backup_contents import finish_trim
 from lanyinglog.cli.terminal import output
 from lanyinglog.client.backup import BackupSource, choose_source, download
 from lanyinglog.client.logs import Logs
@@ -29,14 +29,13 @@ from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.quorum import NOT_RUNNING, has_quorum
 from lanyinglog.diagnostics.reports import NodeRow
-from lanyinglog.errors import ConfigError, Unavailable, UnsupportedVersion
+from lanyinglog.errors import ConfigError, Unavailable
 from lanyinglog.format.routes import MAIN, LogRoute, Routes
 from lanyinglog.net.address import Address
 from lanyinglog.store import backup as store_backup
 from lanyinglog.store import raw_backup
-from lanyinglog.store.backup import Content, Manifest, SourceChanged
-from lanyinglog.store.layout import DATA_FILE, UnknownFormat
-from lanyinglog.store.raw_backup import RawManifest
+from lanyinglog.store.backup import SourceChanged
+from lanyinglog.store.layout import DATA_FILE
 
 _CATCH_UP_S_MAX = 10.0
 _POLL_S = 0.05
@@ -44,27 +43,33 @@ _ANSWER_S = 5.0
 ALL_ENTRIES = (1 << 63) - 1
 """An index above that of any entry."""
 
-Taken = Manifest | RawManifest
-"""The manifest of one log's backup. It is raw if the node is of a later release, whose log this one can't read."""
 _AskRows = Callable[[], Sequence[NodeRow]]
 """Asks the cluster for the status rows of one log."""
 
 
 @dataclass(frozen=True, slots=True)
-class BackupJob:
-    """What a source needs to know to back up one log."""
+class HotCopy:
+    """What a source says about the files that it has written."""
 
-    log: str
-    target: Path
-    made: str
-    """When the backup began."""
-    content: Content
-    """Replays the copy, and returns the counts for its manifest."""
-    set_routes: Callable[[Routes], None]
-    """Receives the cluster's routes in place of a call of ``content``, for a raw backup, whose own routes can't be
-    read."""
-    commit_min: int
-    """The entries up to this index are kept, as far as the node has them."""
+    origin: str
+    """What errors call the log."""
+    committed: int
+    """An index that was committed before the copy began, or `ALL_ENTRIES` if no leader has said so."""
+    sender: str | None = None
+    """The node that has streamed the files. Only such a copy can become a raw backup."""
+    made: str | None = None
+    """When the files were taken from their node, if that was before this command."""
+
+
+def main_servers(addresses: Sequence[Address]) -> Servers:
+    """The nodes of ``main``. Each event loop needs an instance of its own."""
+    timing = Timing(connect_s=_ANSWER_S, silence_s=_ANSWER_S)
+    return Servers(addresses, log=MAIN, timing=timing, tls=tls_options.context())
+
+
+def ask_routes(addresses: Sequence[Address]) -> Routes:
+    """Asks the running cluster for its routes."""
+    return asyncio.run(Logs(main_servers(addresses)).refresh(_ANSWER_S))
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,29 +85,20 @@ class Streamed:
             return self
         return replace(self, node=None)
 
-    def take(self, job: BackupJob) -> Taken:
-        servers, sender = self._choose_sender(job.log)
-        with store_backup.made_whole(job.target) as staging:
-            with store_backup.files_in(staging) as write:
-                commit = asyncio.run(download(servers, sender, write))
-            if not sender.leader_answered:
-                commit = ALL_ENTRIES
-            manifest = self._finish(staging, max(commit, job.commit_min), sender.node, job)
-        if not sender.leader_answered and not job.commit_min:
-            output.note(
-                f"lanyinglog: no leader answered, so the backup holds all that {manifest.node} has, and lacks what only"
-                " other nodes have. If the cluster has a leader, add its address to --server"
-            )
-        return manifest
+    def running(self) -> Sequence[Address]:
+        return self.servers
 
-    def _main(self) -> Servers:
-        """The nodes of ``main``. Each event loop needs an instance of its own."""
-        timing = Timing(connect_s=_ANSWER_S, silence_s=_ANSWER_S)
-        return Servers(self.servers, log=MAIN, timing=timing, tls=tls_options.context())
+    def copy(self, log: str, target: Path) -> HotCopy:
+        servers, sender = self._choose_sender(log)
+        with store_backup.files_in(target) as write:
+            commit = asyncio.run(download(servers, sender, write))
+        if not sender.leader_answered:
+            commit = ALL_ENTRIES
+        return HotCopy(f"the log of {sender.node}", commit, sender.node)
 
     def _choose_sender(self, log: str) -> tuple[Servers, BackupSource]:
         """Returns the nodes of ``log``, and the one that is to send it."""
-        main = self._main()
+        main = main_servers(self.servers)
 
         async def choose() -> tuple[Servers, BackupSource]:
             servers = main
@@ -123,17 +119,6 @@ class Streamed:
                 )
             raise
 
-    def _finish(self, staging: Path, commit: int, node: str, job: BackupJob) -> Taken:
-        """Verifies the downloaded log. If this release can't read it, the log is kept as a raw backup."""
-        try:
-            return store_backup.finish(
-                staging, commit, source=f"the log of {node}", made=job.made, content=job.content, trim=finish_trim
-            )
-        except (UnknownFormat, UnsupportedVersion):
-            routes = asyncio.run(Logs(self._main()).refresh(_ANSWER_S))
-            job.set_routes(routes)
-            return raw_backup.seal(staging, log=job.log, node=node, commit=commit, made=job.made)
-
 
 @dataclass(frozen=True, slots=True)
 class FromData:
@@ -146,15 +131,18 @@ class FromData:
     def for_route(self, route: LogRoute) -> FromData:
         return self
 
-    def take(self, job: BackupJob) -> Taken:
-        log_directory = self._log_directory(job.log)
-        is_elsewhere = job.log != MAIN and not (log_directory / DATA_FILE).is_file()
+    def running(self) -> Sequence[Address]:
+        return self.servers or ()
+
+    def copy(self, log: str, target: Path) -> HotCopy:
+        log_directory = self._log_directory(log)
+        is_elsewhere = log != MAIN and not (log_directory / DATA_FILE).is_file()
         if is_elsewhere:
-            return self._stream_from_another_node(job)
+            return self._stream_from_another_node(log, target)
         servers = self.servers
         if servers is None:
-            return _copy(log_directory, job, committed=ALL_ENTRIES)
-        return _copy_running(log_directory, job, partial(_remote_rows, servers, log_directory), lambda: servers)
+            return _copy(log_directory, target, committed=ALL_ENTRIES)
+        return _copy_running(log_directory, target, partial(_remote_rows, servers, log_directory), lambda: servers)
 
     def _log_directory(self, log: str) -> Path:
         # A backup is no data directory: only its manifest records what is committed.
@@ -165,12 +153,10 @@ class FromData:
             return self.data
         return self.data / log
 
-    def _stream_from_another_node(self, job: BackupJob) -> Taken:
+    def _stream_from_another_node(self, log: str, target: Path) -> HotCopy:
         if self.servers is None:
-            raise ConfigError(
-                f"{self.data} does not have the log {job.log}: give --server, to stream it from another node"
-            )
-        return Streamed(self.servers).take(job)
+            raise ConfigError(f"{self.data} does not have the log {log}: give --server, to stream it from another node")
+        return Streamed(self.servers).copy(log, target)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,11 +176,14 @@ class FromDirectory:
             return self
         return replace(self, node=None)
 
-    def take(self, job: BackupJob) -> Taken:
+    def running(self) -> Sequence[Address]:
+        return [member.client for member in processes.running(self.cluster.members)]
+
+    def copy(self, log: str, target: Path) -> HotCopy:
         members = {member.node: member for member in self.cluster.members}
-        if job.log != MAIN and not self._stored_copies(job.log):
-            raise ConfigError(f"no node of {self.directory} has the log {job.log}")
-        rows = self._rows(job.log)
+        if log != MAIN and not self._stored_copies(log):
+            raise ConfigError(f"no node of {self.directory} has the log {log}")
+        rows = self._rows(log)
         answering = self._answering(rows)
         is_led = bool(answering) and has_quorum(rows)
         if self.node is not None:
@@ -203,17 +192,17 @@ class FromDirectory:
             # A follower is preferred to the leader, which is busier. Its commit index shows whether it has caught up.
             node = max(answering, key=lambda row: (row["role"] == "follower", row["commit"]))["node"]
         else:
-            node = self._most_advanced_node(job.log)
-        log_directory = members[node].data / job.log
+            node = self._most_advanced_node(log)
+        log_directory = members[node].data / log
         if not answering or (not is_led and self.node is None):
-            return _copy(log_directory, job, committed=ALL_ENTRIES)
-        return _copy_running(log_directory, job, partial(self._rows, job.log), partial(servers_in, self.directory))
+            return _copy(log_directory, target, committed=ALL_ENTRIES)
+        return _copy_running(log_directory, target, partial(self._rows, log), partial(servers_in, self.directory))
 
     def _rows(self, log: str) -> list[NodeRow]:
         if log == MAIN:
             _, rows = survey.ask_local(self.cluster, is_brief=True)
             return rows
-        servers = [member.client for member in processes.running(self.cluster.members)]
+        servers = self.running()
         if not servers:
             return []
         return survey.rows_of_log(servers, log)
@@ -259,24 +248,25 @@ class FromRaw:
     def for_route(self, route: LogRoute) -> FromRaw:
         return self
 
-    def take(self, job: BackupJob) -> Taken:
+    def running(self) -> Sequence[Address]:
+        return ()
+
+    def copy(self, log: str, target: Path) -> HotCopy:
         log_directory = self.backup
         if not (log_directory / store_backup.MANIFEST_FILE).is_file():
-            log_directory = self.backup / job.log
+            log_directory = self.backup / log
         raw = raw_backup.read_manifest(log_directory)
-        commit = max(raw.commit, job.commit_min)
-        copy = partial(raw_backup.copy, log_directory, replace(raw, commit=commit))
-        return store_backup.take_from(
-            copy, job.target, source=str(log_directory), made=raw.made, content=job.content, trim=finish_trim
-        )
+        with store_backup.files_in(target) as write:
+            commit = raw_backup.copy(log_directory, raw, write)
+        return HotCopy(str(log_directory), commit, made=raw.made)
 
 
 Source = Streamed | FromData | FromDirectory | FromRaw
 
 
 def _copy_running(
-    log_directory: Path, job: BackupJob, ask_rows: _AskRows, find_servers: Callable[[], Sequence[Address]]
-) -> Taken:
+    log_directory: Path, target: Path, ask_rows: _AskRows, find_servers: Callable[[], Sequence[Address]]
+) -> HotCopy:
     """Copies the log of a running cluster, with all that is acknowledged by now.
 
     Without write access the copy can't register as a reader of the database, and the node may change it meanwhile.
@@ -285,19 +275,20 @@ def _copy_running(
     committed = _wait_stored(log_directory, ask_rows)
     is_led = committed > 0 and has_quorum(ask_rows())
     try:
-        return _copy(log_directory, job, committed=committed if is_led else ALL_ENTRIES)
+        return _copy(log_directory, target, committed=committed if is_led else ALL_ENTRIES)
     except SourceChanged:
         if not committed:  # no node has answered, so none could stream
             raise
         identity, _ = store_backup.peek(log_directory)
-        return Streamed(find_servers(), identity.node).take(job)
+        for torn in target.iterdir():
+            torn.unlink()
+        return Streamed(find_servers(), identity.node).copy(identity.log, target)
 
 
-def _copy(log_directory: Path, job: BackupJob, *, committed: int) -> Manifest:
-    committed = max(committed, job.commit_min)
-    return store_backup.take(
-        log_directory, job.target, committed=committed, made=job.made, content=job.content, trim=finish_trim
-    )
+def _copy(log_directory: Path, target: Path, *, committed: int) -> HotCopy:
+    with store_backup.files_in(target) as write:
+        store_backup.copy_directory(log_directory, write)
+    return HotCopy(str(log_directory), committed)
 
 
 def _remote_rows(servers: Sequence[Address], log_directory: Path) -> list[NodeRow]:
