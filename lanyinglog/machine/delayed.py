@@ -32,7 +32,14 @@ from lanyinglog.format.levels import ALIASES_SINCE, ALIKE_SINCE, DELAY_OUTCOMES_
 from lanyinglog.format.notifications import NOTIFY_TOPIC
 from lanyinglog.format.owners import SharedLimit, add_held
 from lanyinglog.format.results import Stored
-from lanyinglog.machine.commands import HAS_ALIAS, HAS_DURATION, KEYED_DELAY_HEAD
+from lanyinglog.machine.commands import (
+    HAS_ALIAS,
+    HAS_DURATION,
+    KEYED_DELAY_HEAD,
+    KIND_DELAY,
+    KIND_DELAY_FOR,
+    KIND_KEYED_DELAY,
+)
 from lanyinglog.machine.idempotency_keys import kept_of
 from lanyinglog.machine.state_part import ApplyContext
 from lanyinglog.machine.tables import parse_changes
@@ -213,17 +220,12 @@ class DelayedBatches:
         """Applies a delay command with an idempotency key (`encode_keyed`), and returns the due time."""
         if len(body) < KEYED_DELAY_HEAD.size:
             raise BadRequest("malformed delayed batch")
-        idempotency_key, flags = KEYED_DELAY_HEAD.unpack_from(body)
-        start = KEYED_DELAY_HEAD.size
-        alias = None
-        if flags & HAS_ALIAS:
-            if at.level < ALIASES_SINCE:
-                raise BadRequest("the log's feature level does not support aliases yet")
-            alias = body[start : start + ALIAS_BYTES]
-            start += ALIAS_BYTES
-        if flags & HAS_DURATION:
-            return self.put_for(body[start:], at, idempotency_key, alias)
-        return self.put(body[start:], at, idempotency_key, alias)
+        keyed = _decode_keyed(body)
+        if keyed.alias is not None and at.level < ALIASES_SINCE:
+            raise BadRequest("the log's feature level does not support aliases yet")
+        if keyed.kind == KIND_DELAY_FOR:
+            return self.put_for(keyed.body, at, keyed.idempotency_key, keyed.alias)
+        return self.put(keyed.body, at, keyed.idempotency_key, keyed.alias)
 
     def cancel(self, body: bytes, at: ApplyContext) -> int:
         """Applies a command that cancels a delayed batch. Returns 1 if it was still pending, else 0."""
@@ -328,6 +330,17 @@ def _count_in(batch: bytes) -> int:
     return sum(count for _, count, _, _ in skimmed[2])
 
 
+def messages_delayed_by(kind: int, body: bytes) -> int:
+    """The number of messages that a command delays, which is 0 for a command of any other kind."""
+    if kind == KIND_KEYED_DELAY and len(body) >= KEYED_DELAY_HEAD.size:
+        _, _, kind, body = _decode_keyed(body)
+    if kind == KIND_DELAY_FOR:
+        return _count_in(body[_DELAY.size + KEY.size :])
+    if kind == KIND_DELAY:
+        return _count_in(body[KEY.size :])
+    return 0
+
+
 def encode_shorten(key: bytes, *, before: bytes, after: bytes) -> bytes:
     """The body of a command that replaces the batch ``before``, which waits under ``key``, with ``after``."""
     return _SHORTEN.pack(key, _count_in(before)) + after
@@ -353,3 +366,23 @@ def encode_keyed(idempotency_key: bytes, body: bytes, *, has_duration: bool, ali
     if alias is not None:
         flags |= HAS_ALIAS
     return KEYED_DELAY_HEAD.pack(idempotency_key, flags) + (alias or b"") + body
+
+
+class _KeyedDelay(NamedTuple):
+    """The parts of a command from `encode_keyed`. ``kind`` and ``body`` are those of the command without the key."""
+
+    idempotency_key: bytes
+    alias: bytes | None
+    kind: int
+    body: bytes
+
+
+def _decode_keyed(body: bytes) -> _KeyedDelay:
+    idempotency_key, flags = KEYED_DELAY_HEAD.unpack_from(body)
+    start = KEYED_DELAY_HEAD.size
+    alias = None
+    if flags & HAS_ALIAS:
+        alias = body[start : start + ALIAS_BYTES]
+        start += ALIAS_BYTES
+    kind = KIND_DELAY_FOR if flags & HAS_DURATION else KIND_DELAY
+    return _KeyedDelay(idempotency_key, alias, kind, body[start:])
