@@ -50,7 +50,8 @@ def _cached_decoder(kind: Any, version: object) -> Decode:
     parts = _parts(kind, [])
     if not any(map(is_table_class, parts)):
         classes = [part for part in parts if isinstance(part, type) and fields_of(part) is not None]
-        if classes and all(map(is_pydantic, classes)):
+        # Bytes beside a model are base64, which pydantic would take for their text.
+        if classes and all(map(is_pydantic, classes)) and bytes not in parts:
             return _pydantic_decoder(kind)
         if any(map(is_discriminator, parts)):
             return _pydantic_decoder(kind, {"val_json_bytes": "base64"})  # as msgspec writes a dataclass's bytes

@@ -17,6 +17,7 @@ from typing import (
     Any,
     Literal,
     NamedTuple,
+    NewType,
     NotRequired,
     Required,
     Union,
@@ -27,7 +28,8 @@ from typing import (
 
 import msgspec
 
-from lanyinglog.models.encoding import is_pydantic
+from lanyinglog.models.encoding import computed_fields_of, is_pydantic
+from lanyinglog.models.json_types import item_type_of, json_type_of, takes_scalar
 
 UNIONS = (Union, UnionType)
 
@@ -61,11 +63,13 @@ def is_discriminator(note: object) -> bool:
 
 
 def bare(kind: Any) -> Any:
-    """Returns the type that ``kind`` stands for, if it is annotated or the name of a ``type`` statement."""
+    """Returns the type that ``kind`` stands for, if it is annotated, a `NewType` or from a ``type`` statement."""
     if get_origin(kind) in (Annotated, Required, NotRequired):
         return bare(get_args(kind)[0])
     if type(kind).__name__ == "TypeAliasType":
         return kind.__value__
+    if isinstance(kind, NewType):
+        return bare(kind.__supertype__)
     return kind
 
 
@@ -133,28 +137,56 @@ def _check_union(members: list[Any]) -> None:
 
 
 def _takes(reader: Any, writer: Any, enclosing: tuple[Any, ...]) -> bool:
-    """Whether a ``reader`` could hold all that a ``writer`` writes, with the same types, and would need no more.
+    """Whether a ``reader`` could hold all that a ``writer`` writes, with the same JSON types, and would need no more.
 
     ``enclosing`` has the pairs that are being compared further out, where a recursive type ends.
     """
     if reader == writer or (reader, writer) in enclosing:
         return True
-    enclosing = (*enclosing, (reader, writer))
-    read, written = fields_of(reader), fields_of(writer)
-    if read is not None and written is not None:
-        required = {key for key, field in read.items() if field.is_required}
-        if not required <= written.keys() <= read.keys():
-            return False
-        pairs = [(read[key].kind, field.kind) for key, field in written.items()]
-    elif get_origin(reader) is get_origin(writer) is not None and len(get_args(reader)) == len(get_args(writer)):
-        pairs = list(zip(get_args(reader), get_args(writer), strict=True))
-    else:
+    # Outside a class there is none to confuse, so that ``int | float`` and ``UUID | str`` are readable.
+    is_field = any(fields_of(outer) is not None for outer, _ in enclosing)
+    if is_field and (reader is Any or takes_scalar(reader, writer)):
+        return True
+    pairs = _paired_parts(reader, writer, is_field=is_field)
+    if pairs is None:
         return False
+    enclosing = (*enclosing, (reader, writer))
     return all(
         any(_takes(member, written_member, enclosing) for member in _members(read_type))
         for read_type, written_type in pairs
         for written_member in _members(written_type)
     )
+
+
+def _paired_parts(reader: Any, writer: Any, *, is_field: bool) -> list[tuple[Any, Any]] | None:
+    """Pairs the type of each part of ``writer`` with the type that ``reader`` reads it as. None if they don't fit."""
+    read, written = fields_of(reader), fields_of(writer)
+    if read is not None and written is not None:
+        computed = _computed_types(writer)
+        required = {key for key, field in read.items() if field.is_required}
+        if not required <= written.keys() | computed.keys() or not written.keys() <= read.keys():
+            return None
+        pairs = [(read[key].kind, field.kind) for key, field in written.items()]
+        return pairs + [(read[key].kind, computed[key]) for key in required - written.keys()]
+    if get_origin(reader) is get_origin(writer) is not None and len(get_args(reader)) == len(get_args(writer)):
+        return list(zip(get_args(reader), get_args(writer), strict=True))
+    if not is_field or read is not None:
+        return None
+    if written is not None and json_type_of(reader) == "object":
+        return [(item_type_of(reader), field.kind) for field in written.values()]
+    if json_type_of(reader) == json_type_of(writer) in ("array", "object"):
+        return [(item_type_of(reader), item_type_of(writer))]
+    return None
+
+
+def _computed_types(kind: Any) -> dict[str, Any]:
+    """Returns the types of the computed fields of ``kind``, by the keys under which they are written."""
+    types = {}
+    for name, field in computed_fields_of(kind).items():
+        getter = getattr(field.wrapped_property, "fget", None) or field.wrapped_property.func
+        with suppress(NameError):  # pydantic may still resolve a local name
+            types[field.alias or name] = get_type_hints(getter).get("return", field.return_type)
+    return types
 
 
 # -------------------------------------------------------------------------------------------------------------- aliases

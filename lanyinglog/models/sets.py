@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from lanyinglog.models.encoding import is_pydantic
+from lanyinglog.models.encoding import field_value, is_pydantic
 
 
 class SetItems(list[Any]):
@@ -69,7 +69,7 @@ def _parts_by_name(value: Any, dumped: Mapping[str, Any]) -> Mapping[str, Any]:
         parts = dict(getattr(value, "__pydantic_extra__", None) or {})
         for name, field in kind.__pydantic_fields__.items():
             if not field.exclude:
-                parts[field.serialization_alias or field.alias or name] = getattr(value, name, None)
+                parts[field.serialization_alias or field.alias or name] = field_value(value, name)
         return parts
     if is_dataclass(kind):
         return {field.name: getattr(value, field.name, None) for field in fields(value)}

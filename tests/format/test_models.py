@@ -1,10 +1,10 @@
 """An application's own types as payloads."""
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, time
 from decimal import Decimal
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, NewType, TypeVar
 
 import msgspec
 import pydantic
@@ -14,6 +14,8 @@ from typing_extensions import TypeAliasType
 
 import lanyinglog
 from lanyinglog.format.content import JSON, TEXT, encode_payload
+from lanyinglog.models.encoding import to_builtins
+from lanyinglog.models.sets import map_sets
 
 
 class Size(enum.Enum):
@@ -359,3 +361,121 @@ def test_a_secret_that_would_be_stored_as_asterisks_is_refused(kind, given):
 )
 def test_a_secret_that_is_revealed_or_excluded_and_other_asterisks_are_stored(kind, given, stored):
     assert encode_payload(create_model("Login", code=(kind, ...))(code=given), None)[0] == stored
+
+
+def with_amount(name, kind):
+    return make_dataclass(name, [("amount", kind)])
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (float, int),
+        (Decimal, int),
+        (str, date),
+        (str, Dish),
+        (Size, Literal[next(iter(Size))]),
+        (Any, int),
+        (NewType("Cents", int), float),
+        (list[float], tuple[int, ...]),
+        (set[str], list[date]),
+        (dict[str, float], Sale),
+        (float | None, int),
+    ],
+    ids=str,
+)
+def test_the_members_of_a_union_are_compared_by_their_json_types(first, second):
+    with pytest.raises(TypeError, match="give each a tag"):
+        message_of(b"{}").json(with_amount("Deposit", first) | with_amount("Withdrawal", second))
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), [(1, "1"), (1, True), (1, [1]), (next(iter(Size)), next(iter(Dish))), ({"a": 1}, [1])], ids=str
+)
+def test_members_whose_fields_have_different_json_types_come_back(first, second):
+    deposit, withdrawal = with_amount("Deposit", type(first)), with_amount("Withdrawal", type(second))
+    both = [deposit(first), withdrawal(second)]
+    assert read_back(both, list[deposit | withdrawal]) == both
+
+
+def test_a_field_may_be_a_union_of_values_with_one_json_type():
+    model = create_model("Reading", value=int | float, at=date | str, series=list[int] | list[float])
+    reading = model(value=1.5, at="noon", series=[1])
+    assert read_back(reading, model) == reading
+
+
+class Cups(BaseModel):
+    cups: int
+
+    @pydantic.computed_field
+    def total(self) -> int:
+        return 4 * self.cups
+
+
+class StrictCups(Cups, extra="forbid"):
+    pass
+
+
+class OpenCups(Cups, extra="allow"):
+    pass
+
+
+class NotedCups(Cups):
+    note: pydantic.Json[list[int]]
+
+
+@pytest.mark.parametrize(
+    ("value", "stored"),
+    [
+        (Cups(cups=2), b'{"cups":2,"total":8}'),
+        (Envelope[Cups](content=Cups(cups=2)), b'{"content":{"cups":2,"total":8}}'),
+        (StrictCups(cups=2), b'{"cups":2}'),
+        (Envelope[StrictCups](content=StrictCups(cups=2)), b'{"content":{"cups":2}}'),
+        (OpenCups(cups=2), b'{"cups":2}'),
+        (NotedCups(cups=2, note="[1]"), b'{"cups":2,"note":"[1]"}'),
+    ],
+    ids=repr,
+)
+def test_computed_fields_are_stored_unless_the_model_could_not_be_read_back(value, stored):
+    assert encode_payload(value, None)[0] == stored
+    assert read_back(value, type(value)) == value
+
+
+def test_a_union_is_refused_if_a_computed_field_completes_another_member():
+    with pytest.raises(TypeError, match="give each a tag"):
+        message_of(b"{}").json(Cups | create_model("Bill", cups=int, total=float))
+    labelled = create_model("Labelled", cups=int, total=str)
+    assert read_back(Cups(cups=2), Cups | labelled) == Cups(cups=2)
+
+
+@pytest.mark.parametrize("number", [float("inf"), float("-inf"), float("nan")])
+@pytest.mark.parametrize("kind", [Any, dict, dict[str, Any], dict[str, float]], ids=str)
+def test_a_number_that_json_lacks_is_refused_in_any_field(kind, number):
+    with pytest.raises(TypeError, match="can't be encoded as JSON"):
+        encode_payload(Envelope[kind](content={"credit": number}), None)
+
+
+@pytest.mark.parametrize(("when", "written"), [("always", None), ("always", "unlimited"), ("json", "unlimited")])
+def test_an_infinity_that_a_serializer_converts_is_stored(when, written):
+    kind = Annotated[float, pydantic.PlainSerializer(lambda _: written, when_used=when)]
+    limit = create_model("Limit", credit=kind, note=(Any, None))(credit=float("inf"))
+    assert msgspec.json.decode(encode_payload(limit, None)[0]) == {"credit": written, "note": None}
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_publish_does_not_warn_of_deprecated_fields():
+    class Old(BaseModel):
+        sizes: set[str] = Field(deprecated="use cups")
+
+        @pydantic.computed_field(deprecated="use total")
+        def price(self) -> int:
+            return 4
+
+    old = Envelope[Old](content=Old(sizes={"large"}))
+    assert encode_payload(old, None)[0] == b'{"content":{"sizes":["large"],"price":4}}'
+    assert map_sets(old, to_builtins(old), tuple) == {"content": {"sizes": ("large",), "price": 4}}
+
+
+@pytest.mark.parametrize("kind", [bytes, pydantic.Base64Bytes])
+def test_bytes_beside_a_model_are_read_from_base64(kind):
+    assert message_of(b'[{"cents":1},"//4A"]').json(tuple[Sale, kind]) == (Sale(cents=1), b"\xff\xfe\x00")
