@@ -130,16 +130,23 @@ def _rows_of(text: Iterable[str], separator: str) -> Iterator[Line]:
     end.
     """
     number, characters = 1, 0
+    has_ended = False
 
-    def checked(line: str) -> str:
-        nonlocal characters
-        if (characters := characters + len(line)) >= LINE_CHARACTERS_MAX:  # quoted line breaks continue a row
-            raise BadRequest(f"line {number} has over a million characters: is it the right file?")
-        return line
+    def checked_lines() -> Iterator[str]:
+        nonlocal characters, has_ended
+        for line in text:
+            if (characters := characters + len(line)) >= LINE_CHARACTERS_MAX:  # quoted line breaks continue a row
+                raise BadRequest(f"line {number} has over a million characters: is it the right file?")
+            yield line
+        has_ended = True
 
-    reader = csv.reader(map(checked, text), delimiter=separator, skipinitialspace=True)
+    # With ``strict`` it would also refuse "Annie" Lee, which people do type.
+    reader = csv.reader(checked_lines(), delimiter=separator, skipinitialspace=True)
     try:
         for row in reader:
+            if has_ended:  # the reader has asked for a line after the last, which it does only inside quotes
+                opened_in = number + "".join(row[:-1]).count("\n")
+                raise BadRequest(f"line {opened_in}: a quotation mark is not closed, so the file ends inside quotes")
             cells = [_unwrapped(cell.strip(_BLANKS)) for cell in row]
             while cells and not cells[-1]:
                 cells.pop()

@@ -41,6 +41,18 @@ def test_a_dash_is_every_byte_of_standard_input_as_one_message(cluster: Cluster,
     assert payloads(cluster, topic) == [given]
 
 
+@pytest.mark.parametrize(
+    ("given", "options", "line", "stored"),
+    [(b"a\rb\r", [], 1, []), (b"a\r\nb\rc\nd\n", [], 2, [b"a"]), (b"a\nb\rc\n", ["--delay", "1h"], 2, [])],
+)
+def test_a_line_with_a_cr_alone_is_refused(cluster, given, options, line, stored):
+    topic = f"cr.{given.hex()}"
+    done = run("publish", topic, "--file", "-", *options, "--server", cluster.server, stdin=given)
+    assert done.code == 1
+    assert f"line {line} has a CR alone" in done.err
+    assert payloads(cluster, topic) == stored
+
+
 def test_a_temperature_below_0_is_a_text(cluster: Cluster) -> None:
     for given in (["-5"], ["-5.3", "--key", "-1"], ["--", "-3 degrees"]):
         done = run("publish", "--server", cluster.server, "cold", *given)
@@ -251,22 +263,20 @@ class Stuck:
 
 @pytest.mark.parametrize(("form", "words"), [("json", '"unknown": 5}'), ("table", "5 more have an unknown outcome")])
 def test_what_is_open_when_a_signal_ends_it_is_told_as_such(
-    form: str, words: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    form: str, words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def send(lines: Sequence[bytes]) -> None:
         signal.raise_signal(signal.SIGTERM)
 
-    monkeypatch.setattr(publishing, "read_lines", lambda *_: iter([(BLOCK, 0)]))
     with pytest.raises(SystemExit) as ended:
-        publishing._publish_lines(cast(Any, Stuck()), send, Path("-"), 100, form=form)
+        publishing._publish_lines(cast(Any, Stuck()), send, Path("-"), [(BLOCK, 0)], form=form)
     assert ended.value.code == 143
     assert words in capsys.readouterr().out
 
 
-def test_a_failure_is_not_definite_while_others_are_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_is_not_definite_while_others_are_unknown() -> None:
     publisher = Stuck()
     publisher.failure = NotSent("refused")
-    monkeypatch.setattr(publishing, "read_lines", lambda *_: iter([(BLOCK, 0)]))
     with pytest.raises(NotSent) as caught:
-        publishing._publish_lines(cast(Any, publisher), lambda lines: None, Path("-"), 100, form="json")
+        publishing._publish_lines(cast(Any, publisher), lambda lines: None, Path("-"), [(BLOCK, 0)], form="json")
     assert caught.value.outcome is Outcome.UNKNOWN

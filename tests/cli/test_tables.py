@@ -56,7 +56,7 @@ def test_values_come_from_files_and_pipes_and_return_unchanged(cli):
     assert cli("table", "get", "files", "a", "--format", "raw").out == b"\xff\x00\n"
     first, second = cli("table", "list", "files").rows
     assert "has no rows" in cli("table", "list", "file").err
-    assert (first["value_b64"], second["value"]) == ("/wAK", "piped")
+    assert (first["value_b64"], second["value"]) == ("/wAK", "piped\n")
     assert [row["event"] for row in cli("table", "watch", "files", "--count", "2").rows] == ["put", "put"]
     for limit, is_cut in (("1", True), ("2", False)):
         assert ("more rows" in cli("table", "list", "files", "--limit", limit, "--format", "table").err) == is_cut

@@ -29,6 +29,7 @@ SCORED = {"anna": 0.5, "Jörg": 1200.25}
         (b'="00123"\n"=""00124"""\n', {"00123": None, "00124": None}),
         (b"Customer ID\n'00123\n't Hart\n", {"00123": None, "'t Hart": None}),
         ("买家会员名\nanna\nJörg\n".encode(), PLAIN),
+        ('user,name\nanna,"Annie" Lee\nJörg,"Big\nJ"'.encode(), PLAIN),
         (b"auth0|17\nauth0|18\n", {"auth0|17": None, "auth0|18": None}),
     ],
 )
@@ -75,6 +76,9 @@ def test_a_list_is_read_however_it_was_saved(content, users):
         (b'anna,"1,234"\nbob,17\n', "'1,234' is ambiguous"),
         (b"user\n1.23457E+11\n", "line 2: a spreadsheet has rounded"),
         (b'"anna\nbob\n', "line 1.*not closed"),
+        (b'user,name\nanna,Anna\nben,"Big Ben\ncarl,Carl\n', "line 3.*ends inside quotes"),
+        (b'user,street,name\r\nben,"Mill Lane\r\n7","Big Ben\r\ncarl,,Carl', "line 3.*ends inside quotes"),
+        (b"anna\n" * 30 + b'ben,"', "line 31.*ends inside quotes"),
         (b"user,score\n,3\n", "line 2: the user's cell is empty.*remove the line"),
         ("序号,用户,分数\n1,李明,150\n合计,,150\n".encode(), "line 3: '合计' looks like a sum: remove"),
         ("用户,城市,金额\n李明,北京,150\n合计,,150\n".encode(), "line 3: '合计' looks like a sum: remove"),

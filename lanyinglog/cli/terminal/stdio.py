@@ -123,11 +123,6 @@ def argument_bytes(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
-def without_final_newline(content: bytes) -> bytes:
-    """``content`` without the line end that ``echo`` adds on this system."""
-    return content[:-2] if not IS_POSIX and content.endswith(b"\r\n") else content.removesuffix(b"\n")
-
-
 def give_up_stdout() -> None:
     """Redirects standard output to /dev/null, so that the interpreter's flush at exit can't fail."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
