@@ -1,5 +1,6 @@
 // A call does what it says, or throws. The name of the case comes first. It prints "done" if all assertions hold.
 import assert from "node:assert/strict"
+import { generateKeyPairSync, sign } from "node:crypto"
 import { Socket } from "node:net"
 
 const [module, name, server] = process.argv.slice(2)
@@ -259,6 +260,47 @@ const cases = {
       if (own !== client) own.close()
     }
     await client.ask("log_remove", { name })
+  },
+
+  async places() {
+    const stored = new Map()
+    const storage = { getItem: (key) => stored.get(key), setItem: (key, value) => stored.set(key, value) }
+    const [news, sales] = [`${name}.news`, `${name}.sales`]
+    const read = async (reader, filters, remember = "feed") => {
+      const texts = []
+      for await (const { text } of reader.subscribe(filters, { remember, storage, until: "last" })) texts.push(text)
+      return texts
+    }
+    const { privateKey, publicKey } = generateKeyPairSync("ed25519")
+    const pem = publicKey.export({ type: "spki", format: "pem" })
+    await client.ask("key_set", { key: name, public: pem, audience: name, subscribe: [`${name}.>`] })
+    const tokenOf = (sub) => {
+      const iat = Math.floor(Date.now() / 1000)
+      const parts = [{ alg: "EdDSA" }, { iss: name, aud: name, sub, iat, exp: iat + 600 }]
+      const signed = parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".")
+      return `${signed}.${sign(null, Buffer.from(signed), privateKey).toString("base64url")}`
+    }
+    const { seq } = await client.publish(sales, "sale")
+    await client.publish(news, "news")
+
+    const web = `ws://${server.replace(/\d+$/, (port) => Number(port) + 200)}`
+    let user = "anna"
+    const tablet = await connect(web, { token: () => tokenOf(user), timeout: 60 })
+    assert.deepEqual(await read(tablet, news), ["news"])
+    assert.deepEqual(await read(tablet, news), [])
+    assert.deepEqual(await read(tablet, [sales, news]), ["sale", "news"])
+    assert.deepEqual(await read(tablet, [news, sales]), [])
+    user = "贝恩"
+    assert.deepEqual(await read(tablet, news), ["news"])
+    const phone = await connect(web, { token: tokenOf("anna"), timeout: 60 })
+    assert.deepEqual(await read(phone, news), [])
+
+    stored.set("lanyinglog:old", String(seq + 1)) // as 0.11.1 has saved it
+    assert.deepEqual(await read(tablet, [news, sales], "old"), ["news"])
+    assert.deepEqual(await read(phone, [news, sales], "old"), ["sale", "news"])
+    tablet.close()
+    phone.close()
+    await client.ask("key_remove", { key: name })
   },
 
   async storage() {

@@ -147,6 +147,7 @@ RIGHT_OR_ERROR_CASES = {
     "guards": "only the outermost guard of a job swallows an exception",
     "close": "closing rejects a queued publish",
     "starts": "a subscription at new gets what its client publishes after the call",
+    "places": "a remembered position belongs to its name, its filters and its user",
     "storage": "a read throws the error of an asynchronous storage",
 }
 

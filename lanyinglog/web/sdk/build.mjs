@@ -117,6 +117,7 @@ async function bundleFolder(folder, file, { format = "esm", imports = {}, direct
     setup: ({ onResolve }) =>
       onResolve({ filter: /./ }, ({ path }) => {
         if (path.startsWith("./")) return null
+        if (path === "../jwt.js") return null // it has neither state nor imports, so a copy is harmless
         if (!imports[path]) throw new Error(`${folder}/ may import only types from ${path}`)
         return { path: imports[path], external: true }
       }),

@@ -1,11 +1,47 @@
 /** The places that subscriptions save with `remember`, in a storage that may be asynchronous. */
+import { userOfToken } from "../jwt.js"
+import { now } from "../network/connection.js"
+import type { Servers } from "../network/discovery.js"
 import type { PlaceStorage } from "../platform/types.js"
 
 /** The newest place of each name that is being written. One write at a time, or an older place might win. */
 const unsaved = new WeakMap<PlaceStorage, Map<string, string>>()
 
-export const loadPlace = (storage: PlaceStorage, name: string) =>
-  unsaved.get(storage)?.get(name) ?? storage.getItem(`lanyinglog:${name}`)
+/**
+ * The name under which the current user's position in `filters` is saved. Another user, or other filters, may have
+ * unread messages before that position.
+ */
+export async function fullName(
+  servers: Servers,
+  name: string,
+  filters: string[],
+  timeout: number,
+  wanted: () => boolean,
+): Promise<string> {
+  const { pool, tokens } = servers
+  tokens.expire() // somebody else may have signed in
+  let token = await servers._token().catch(() => undefined)
+  if (!token && tokens.canRenew) {
+    // The token function has failed, or nobody is signed in yet. The search for a node keeps asking it.
+    const deadline = now() + timeout
+    const conn = await pool.acquire(() => wanted() && now() < deadline)
+    if (!conn) throw servers.unavailable(timeout, "definite")
+    pool.release(conn)
+    token = tokens.newest
+  }
+  return JSON.stringify([name, userOfToken(token ?? ""), ...[...new Set(filters)].sort()])
+}
+
+/** The place that is saved under `name`. Without one, it takes over that of `bareName`, which 0.11.1 has saved. */
+export async function loadPlace(storage: PlaceStorage, name: string, bareName: string): Promise<string | undefined> {
+  const own = unsaved.get(storage)?.get(name) ?? (await storage.getItem(`lanyinglog:${name}`))
+  if (own) return own
+  const unowned = await storage.getItem(`lanyinglog:${bareName}`)
+  if (!unowned) return
+  await storage.setItem(`lanyinglog:${name}`, unowned)
+  await storage.setItem(`lanyinglog:${bareName}`, "")
+  return unowned
+}
 
 /**
  * Saves `place` under `name`. It throws what a synchronous storage throws. Nobody waits for an asynchronous one, so its

@@ -16,7 +16,7 @@ import { type Logs, unknownLog } from "../logs.js"
 import { defaultStorage } from "../platform/platform.js"
 import type { PlaceStorage } from "../platform/types.js"
 import { MAIN } from "../routes.js"
-import { loadPlace, savePlace } from "./saved_places.js"
+import { fullName, loadPlace, savePlace } from "./saved_places.js"
 
 const FILTERS_MAX = 64
 
@@ -25,7 +25,7 @@ export interface SubscribeOptions {
   start?: StartOption
   /** The last seq to return, or `last` for the newest message when the subscription opens. */
   until?: number | "last" | Date
-  /** Saves the position under this name. After a reload it overrides `start`. */
+  /** Saves the position under this name, for these filters and this user. After a reload it overrides `start`. */
   remember?: string
   /** Where `remember` saves it, if not in the client's storage. */
   storage?: PlaceStorage
@@ -46,8 +46,10 @@ interface Source {
 export class Subscription implements AsyncIterableIterator<Message> {
   private readonly _filters: string[]
   private _start!: StartOption
-  /** Resolves when the saved place is loaded. It exists only if the storage is asynchronous. */
-  private readonly _loading: Promise<void> | undefined
+  /** Resolves when the saved place is loaded. */
+  private _loading: Promise<void> | undefined
+  /** The name under which the place is saved, from then on. */
+  private _savedAs: string | undefined
   private _saved: string | undefined
   /** The error of an asynchronous storage, which the next read throws. */
   private _saveFailure: unknown
@@ -93,19 +95,26 @@ export class Subscription implements AsyncIterableIterator<Message> {
       throw badRequest(`a subscription has 1 to ${FILTERS_MAX} filters, which are text of up to 255 bytes`)
     filters.forEach(checkFilter)
     this._newStart = new NewStart(filters)
-    const begin = (saved?: string | null) => {
-      const from = (this._start = saved || start)
-      // Without an era, a place is a seq. That of an empty log fits any number of logs.
-      if (typeof from === "string" && /[:@]|^1$/.test(from)) this._places = splitPlaces(from)
-      else parseStart(from)
-    }
-    const saved = remember && loadPlace(_options.storage!, remember)
-    if (saved && typeof saved === "object") this._loading = saved.then(begin)
-    else begin(saved)
+    this._beginAt(start)
     this._timeout = _options.timeout ?? (_logs.main.isWeb ? Infinity : timeout)
     this._enter()
-    if (!this._loading && this._named.every((log) => _logs.routes.names.includes(log))) this._plan()
+    if (!remember && this._named.every((log) => _logs.routes.names.includes(log))) this._plan()
     else this.ready().catch(() => {}) // the first read reports it
+  }
+
+  private _beginAt(start: StartOption): void {
+    this._start = start
+    this._places = undefined
+    // Without an era, a place is a seq. That of an empty log fits any number of logs.
+    if (typeof start === "string" && /[:@]|^1$/.test(start)) this._places = splitPlaces(start)
+    else parseStart(start)
+  }
+
+  private async _load(remember: string): Promise<void> {
+    const name = await fullName(this._logs.main, remember, this._filters, this._timeout, () => !this._closed)
+    const saved = await loadPlace(this._options.storage!, name, remember)
+    if (saved) this._beginAt(saved)
+    this._savedAs = name
   }
 
   private get _named(): string[] {
@@ -180,7 +189,12 @@ export class Subscription implements AsyncIterableIterator<Message> {
 
   private async _prepare(): Promise<void> {
     if (!this._isPlanned) {
-      await this._loading
+      const { remember } = this._options
+      if (remember)
+        await (this._loading ??= this._load(remember).catch((error) => {
+          this._loading = undefined // the next read tries again
+          throw error
+        }))
       await this._logs.find(this._named, this._timeout, () => !this._closed)
       this._plan()
     }
@@ -225,11 +239,11 @@ export class Subscription implements AsyncIterableIterator<Message> {
     return places.size ? joinPlaces(places) : undefined
   }
   private _save(): void {
-    const { remember, storage } = this._options
+    const name = this._savedAs
     // Until the program has heard of a removed log, a reload must find it in the place.
-    const place = remember && !this._removed.length && this._place
+    const place = name && !this._removed.length && this._place
     if (!place || place === this._saved) return
-    savePlace(storage!, remember, place, (error) => this._onSaveFailure(error))
+    savePlace(this._options.storage!, name, place, (error) => this._onSaveFailure(error))
     this._saved = place
   }
   private _onSaveFailure(error: unknown): void {

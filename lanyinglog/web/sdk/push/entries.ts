@@ -1,5 +1,6 @@
 /** Reads the entries of an inbox from server-sent events, or in most hidden tabs from its list. */
 import type { LanyingError } from "../errors.js"
+import { userOfToken } from "../jwt.js"
 import { onOnline } from "../platform/platform.js"
 import type { Canceller, HttpResponse, Signal } from "../platform/types.js"
 import type { Http, Leave } from "./http.js"
@@ -39,7 +40,7 @@ export async function* readEntries(
   let wasCurrent = false
   const current = () => {
     wasCurrent = true
-    tabs.join(`lanyinglog-inbox ${userOf(http.lastToken)}`)
+    tabs.join(`lanyinglog-inbox ${userOfToken(http.lastToken) ?? ""}`)
     onCurrent()
   }
   for (let pollS = IDLE_POLL_S; !signal.aborted;) {
@@ -57,15 +58,6 @@ export async function* readEntries(
     if (!wasCurrent) current()
     await http.context.sleep(pollS * (0.5 + Math.random() / 2), turn)
     pollS = turn.aborted ? CHANGED_POLL_S : IDLE_POLL_S
-  }
-}
-
-/** The user that `token` claims. It only groups tabs, which poll anyway, so it need not be true. */
-function userOf(token: string): string {
-  try {
-    return JSON.parse(atob(token.split(".")[1]!.replaceAll("-", "+").replaceAll("_", "/"))).sub
-  } catch {
-    return ""
   }
 }
 

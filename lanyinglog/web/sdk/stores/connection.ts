@@ -3,7 +3,7 @@ import type { Client, NodeFailure, StateName } from "../client.js"
 import { type StoreError, asError, storeError } from "./errors.js"
 import type { Scope } from "./scope.js"
 import { LazyStore } from "./store.js"
-import { userOfToken } from "./users.js"
+import { userOfToken } from "../jwt.js"
 
 /** Returns the user's token, or null if the user is signed out. It throws if it can't tell. */
 export type TokenSource = () => string | null | Promise<string | null>

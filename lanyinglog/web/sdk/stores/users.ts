@@ -1,24 +1,5 @@
-/** Users' names in tokens and in topics. */
+/** Users' names in topics. */
 import { storeError } from "./errors.js"
-
-const BASE64URL = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
-
-/** The `sub` that a JSON Web Token claims, if it is one. The nodes check its signature. */
-export function userOfToken(token: string): unknown {
-  try {
-    return JSON.parse(decodeBase64Url(token.split(".")[1])).sub
-  } catch {
-    return undefined
-  }
-}
-
-/** Decodes base64url as UTF-8 text. Mini programs have neither `atob` nor `TextDecoder`. */
-function decodeBase64Url(encoded: string): string {
-  const digits = [...encoded.replace(/=+$/, "")]
-  const bits = digits.map((digit) => BASE64URL.indexOf(digit).toString(2).padStart(6, "0")).join("")
-  const bytes = bits.match(/.{8}/g) ?? []
-  return decodeURIComponent(bytes.map((byte) => "%" + parseInt(byte, 2).toString(16).padStart(2, "0")).join(""))
-}
 
 /**
  * Escapes a user's name as one token of a topic. It copies the client's `topicToken`, which the stores can't import

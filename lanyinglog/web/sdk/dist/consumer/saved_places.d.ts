@@ -1,6 +1,12 @@
-/** The places that subscriptions save with `remember`, in a storage that may be asynchronous. */
+import type { Servers } from "../network/discovery.js";
 import type { PlaceStorage } from "../platform/types.js";
-export declare const loadPlace: (storage: PlaceStorage, name: string) => string | Promise<string | null | undefined> | null | undefined;
+/**
+ * The name under which the current user's position in `filters` is saved. Another user, or other filters, may have
+ * unread messages before that position.
+ */
+export declare function fullName(servers: Servers, name: string, filters: string[], timeout: number, wanted: () => boolean): Promise<string>;
+/** The place that is saved under `name`. Without one, it takes over that of `bareName`, which 0.11.1 has saved. */
+export declare function loadPlace(storage: PlaceStorage, name: string, bareName: string): Promise<string | undefined>;
 /**
  * Saves `place` under `name`. It throws what a synchronous storage throws. Nobody waits for an asynchronous one, so its
  * error goes to `onFailure`.

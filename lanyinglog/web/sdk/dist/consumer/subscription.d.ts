@@ -12,7 +12,7 @@ export interface SubscribeOptions {
     start?: StartOption;
     /** The last seq to return, or `last` for the newest message when the subscription opens. */
     until?: number | "last" | Date;
-    /** Saves the position under this name. After a reload it overrides `start`. */
+    /** Saves the position under this name, for these filters and this user. After a reload it overrides `start`. */
     remember?: string;
     /** Where `remember` saves it, if not in the client's storage. */
     storage?: PlaceStorage;
@@ -27,8 +27,10 @@ export declare class Subscription implements AsyncIterableIterator<Message> {
     private readonly _only?;
     private readonly _filters;
     private _start;
-    /** Resolves when the saved place is loaded. It exists only if the storage is asynchronous. */
-    private readonly _loading;
+    /** Resolves when the saved place is loaded. */
+    private _loading;
+    /** The name under which the place is saved, from then on. */
+    private _savedAs;
     private _saved;
     /** The error of an asynchronous storage, which the next read throws. */
     private _saveFailure;
@@ -51,6 +53,8 @@ export declare class Subscription implements AsyncIterableIterator<Message> {
     /** Whether a caller is waiting for a batch. A second one would take messages from it. */
     private _isRead;
     private readonly _follow;
+    private _beginAt;
+    private _load;
     private get _named();
     private _enter;
     private _plan;

@@ -1,5 +1,3 @@
-/** The `sub` that a JSON Web Token claims, if it is one. The nodes check its signature. */
-export declare function userOfToken(token: string): unknown;
 /**
  * Escapes a user's name as one token of a topic. It copies the client's `topicToken`, which the stores can't import
  * without the client's platform.
