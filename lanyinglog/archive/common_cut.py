@@ -12,7 +12,6 @@ A copy never loses a committed entry, so whatever the clocks say, it keeps all t
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -25,7 +24,7 @@ from lanyinglog.archive.replaying import Cut, GrowingCopy, opened
 from lanyinglog.archive.source import LogSource
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.network.discovery import Servers
-from lanyinglog.errors import LanyingError, Unavailable
+from lanyinglog.errors import Forbidden, LanyingError, Unavailable
 from lanyinglog.format.routes import Routes
 from lanyinglog.machine.commands import parse_entry
 from lanyinglog.store.entry_stream import unpack_entries
@@ -79,6 +78,8 @@ async def cut_together(copies: Sequence[CopyToCut], source_of: Callable[[str], L
     async def confirm(copy: CopyToCut) -> None:
         try:
             ends[copy.log] = await _confirmed_end(copy, sources[copy.log])
+        except Forbidden as error:  # a new copy would be refused too
+            outcomes[copy.log] = CutOutcome(copy, f"that needs the permission admin: {error.message}")
         except LanyingError as error:
             outcomes[copy.log] = CutOutcome(copy, error.message, is_outdated=copy.commit is not None)
 
@@ -139,12 +140,15 @@ async def _grow(copy: CopyToCut, source: LogSource, end: EntriesEnd, cut: Cut) -
 
 
 async def _retried(ask: Callable[[], Awaitable[T]]) -> T:
-    """Asks the nodes until one answers. Raises `Unavailable` with the last reason."""
-    for _ in range(ATTEMPTS_MAX - 1):
-        with suppress(LanyingError):
+    """Asks the nodes until one answers. Raises `Forbidden`, or else `Unavailable` with the last reason."""
+    attempts = 0
+    while True:
+        attempts += 1
+        try:
             return await ask()
+        except Forbidden:
+            raise
+        except LanyingError as error:
+            if attempts == ATTEMPTS_MAX:
+                raise Unavailable(error.message) from error
         await trio.sleep(RETRY_S)
-    try:
-        return await ask()
-    except LanyingError as error:
-        raise Unavailable(error.message) from error

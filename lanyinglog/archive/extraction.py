@@ -113,7 +113,7 @@ class Extraction:
             self.warnings.append(f"{complete}, and may lack what belongs to later changes of {longer}")
             return logs
         if any(end.later_messages.values()):
-            raise _choice_needed(complete, end)
+            raise _choice_needed(complete, end, logs)
         for log in logs:
             shutil.rmtree(self._directory / log.folder.log)
         self._time = end.time
@@ -232,14 +232,20 @@ class Extraction:
                 )
 
 
-def _choice_needed(complete: str, end: CommonEnd) -> ConfigError:
+def _choice_needed(complete: str, end: CommonEnd, logs: list[Rebuilt]) -> ConfigError:
     counts = ", ".join(f"{messages:,} of {log}" for log, messages in end.later_messages.items() if messages)
     total = sum(end.later_messages.values())
     error = ConfigError(
         f"{complete}, and cutting all logs there would drop {total:,} of the archived messages ({counts})"
     )
+    agreeing = f"for logs that agree, give --until {utc_time(end.time)}"
+    for log in logs:
+        periods = log.folder.coverage()
+        if periods and end.time < periods[0].start:  # only a base with the log's first entry reaches back so far
+            agreeing += f", which works only if {log.folder.log} was not trimmed before it was first archived"
+            break
     error.advice = (
-        f"for logs that agree, give --until {utc_time(end.time)}. To keep every message, give --until end: then a job"
-        " may be finished although its result is missing"
+        f"{agreeing}. To keep every message, give --until end: then a job may be finished although its result is"
+        " missing"
     )
     return error

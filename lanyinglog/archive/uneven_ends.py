@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lanyinglog.archive.replaying import Cut, Rebuilt, opened
-from lanyinglog.machine.commands import parse_entry
+from lanyinglog.format.archive_report import ARCHIVES_TABLE
+from lanyinglog.format.tables import table_topic
+from lanyinglog.machine.commands import EntryView, parse_entry
 from lanyinglog.machine.delayed import messages_delayed_by
 
 
@@ -35,15 +37,26 @@ def common_end(logs: Sequence[Rebuilt], directory: Path) -> CommonEnd:
 
 
 def _messages_after(directory: Path, commit: int, cut: Cut) -> int | None:
-    """The number of messages, also delayed ones, in the entries that ``cut`` excludes. None if it excludes none."""
+    """The number of messages in the entries that ``cut`` excludes. None if it excludes none."""
     messages = None
     with opened(directory) as store:
         first, _ = store.bounds()
         for index in range(commit, first - 1, -1):
             entry = parse_entry(store.entry(index).command)
             if cut.excludes(entry.timestamp):
-                delayed = sum(messages_delayed_by(kind, body) for kind, body, _ in entry.commands)
-                messages = (messages or 0) + entry.messages + delayed
+                messages = (messages or 0) + _messages_in(entry)
             elif entry.timestamp:  # a no-op has none
                 break
+    return messages
+
+
+def _messages_in(entry: EntryView) -> int:
+    """Counts delayed messages too, but not an archiver's report, which nobody would miss."""
+    reports = table_topic(ARCHIVES_TABLE)
+    messages = 0
+    for kind, body, batch in entry.commands:
+        messages += messages_delayed_by(kind, body)
+        if batch is not None:
+            _, _, runs = batch
+            messages += sum(count for topic, count, _, _ in runs if topic != reports)
     return messages

@@ -15,10 +15,10 @@ from lanyinglog.archive.common_cut import CopyToCut, CutOutcome, cut_together
 from lanyinglog.archive.layout import NS
 from lanyinglog.archive.replaying import Rebuilt, opened
 from lanyinglog.archive.uneven_ends import CommonEnd, common_end
-from lanyinglog.errors import Unavailable
+from lanyinglog.errors import Forbidden, Unavailable
 from lanyinglog.format.batch import IDEMPOTENCY_KEY_BYTES, encode_batch, encode_in_parts
 from lanyinglog.format.routes import NO_ROUTES
-from lanyinglog.machine.commands import KIND_DELAY, KIND_DELAY_FOR, KIND_KEYED_DELAY, encode_entry
+from lanyinglog.machine.commands import KIND_BATCH, KIND_DELAY, KIND_DELAY_FOR, KIND_KEYED_DELAY, encode_entry
 from lanyinglog.machine.delayed import encode_delay, encode_delay_for, encode_keyed
 from lanyinglog.store import backup
 
@@ -117,6 +117,14 @@ def test_a_log_that_still_has_no_leader_keeps_its_copy(logs, copy):
     assert cut(logs, 4, copy("main"), leaderless)["orders"] == CutOutcome(leaderless, "no leader")
 
 
+def test_a_copy_is_kept_if_the_cut_is_forbidden(logs, copy):
+    async def refuse():
+        raise Forbidden("it may only watch")
+
+    kept, logs["main"].confirm = copy("main"), refuse
+    assert cut(logs, 4, kept)["main"] == CutOutcome(kept, "that needs the permission admin: it may only watch")
+
+
 def test_an_election_is_waited_for(logs, copy):
     early, log = copy("main"), logs["main"]
     log.publish(2)
@@ -155,3 +163,9 @@ def test_delayed_messages_are_counted_too(logs, copy, tmp_path):
     ]
     logs["orders"].append(encode_entry(10 * NS, commands))
     assert common_end(rebuilt_to(copy, main=9, orders=40), tmp_path).later_messages == {"orders": 8}
+
+
+def test_the_report_of_an_archiver_is_no_message(logs, copy, tmp_path):
+    batch = encode_batch(bytes(16), 1, [encode_in_parts("$table.lanyinglog.archive", [b"{}"])])
+    logs["orders"].append(encode_entry(10 * NS, [(KIND_BATCH, batch)]))
+    assert common_end(rebuilt_to(copy, main=9, orders=40), tmp_path).later_messages == {"orders": 0}

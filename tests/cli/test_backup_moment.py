@@ -73,6 +73,11 @@ def test_each_log_has_what_was_written_while_the_others_were_copied(shop, client
     assert "same moment" not in capfd.readouterr().err
 
 
+def test_a_running_nodes_data_without_a_server_is_not_cut_and_says_so(shop, take, capfd):
+    take(lambda _: None, "--data", f"{shop.directory}/n1/data")
+    assert "without --server its logs do not end at the same moment" in capfd.readouterr().err
+
+
 def test_keep_uncommitted_keeps_each_copy_as_it_is(shop, client, take):
     before = newest_seqs(client)
     taken = take(lambda _: publish_to_both(client), "--server", shop.server, "--node", "n1", "--keep-uncommitted")

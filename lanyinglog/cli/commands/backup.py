@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
+from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import open_cluster
 from lanyinglog.cli.options import (
     Command,
@@ -92,6 +93,9 @@ def backup(
         output.print_error(error, form=form)
         return output.PROBLEM_FOUND
     _print_summary(manifests, target, began, form)
+    is_uncut = len(manifests) > 1 and isinstance(source, FromData) and source.servers is None
+    if is_uncut and not keep_uncommitted and data is not None and processes.is_claimed(data):
+        output.warn("the node is running, and without --server its logs do not end at the same moment", form=form)
     if keep_uncommitted:
         output.warn(
             "this backup may also have messages, rows and administrative changes whose clients got no answer, or an"

@@ -36,7 +36,7 @@ final class SnapshotRead {
     }
 
     List<Row> rows() {
-        if (after == null) {
+        if (after == null || after.isEmpty()) {
             return watch(null, this::readRows);
         }
         // A watch resumes after a key, but that takes a position with the log's era, which only a watch names.

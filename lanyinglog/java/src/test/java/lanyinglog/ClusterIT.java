@@ -109,6 +109,7 @@ public class ClusterIT extends Fixture {
         table.put("tea", "18");
         table.put("tea", "17").get();
         assertEquals(1_105, table.scan("").get().size());
+        assertEquals(1_050, table.scan("", "", 1_050).get().size());
         assertEquals(table.scan("row").get().subList(1, 1_051).toString(),
             table.scan("row", "row0", 1_050).get().toString());
         table.watch("t", () -> seen.add("reset"), row -> seen.add(row.isDeleted() ? "gone" : row.text())).ready().get();
