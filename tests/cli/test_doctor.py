@@ -253,7 +253,7 @@ def test_advice_names_the_log_of_a_group() -> None:
     assert "lanyinglog dlq list --log main mail" in letters.advice
     assert "lanyinglog group remove --log inbox.1 mail" in workers.advice
     (held,) = of_log("inbox.1", check_retention({**LOG, "held_bytes": 9, "log": "inbox.1"}))
-    assert "lanyinglog group set --no-hold --log inbox.1 mail" in held.advice
+    assert "lanyinglog group seek --to new --log inbox.1 mail" in held.advice
 
 
 @pytest.mark.parametrize(
@@ -300,7 +300,7 @@ def test_messages_that_wait_for_a_person_are_a_problem(found: Iterator[Finding],
         ("webhook.shop", {"filters": ["$push.webhook.shop"]}, "pusher"),
         ("webhook.shop", {"filters": ["$push.webhook.shop"], "members": 1}, "webhook info shop"),
         ("webhook.shop", {"filters": ["$push.webhook.shop"], "paused": True}, "webhook resume shop"),
-        ("webhook.mine", {"filters": ["orders"]}, "group set --no-hold webhook.mine"),
+        ("webhook.mine", {"filters": ["orders"]}, "group seek --to new webhook.mine"),
     ],
 )
 def test_nobody_is_advised_to_remove_a_group_of_the_pusher(name: str, row: dict[str, object], command: str) -> None:

@@ -75,6 +75,8 @@ async def test_a_file_stays_near_its_limit_and_readers_learn_of_trims(tmp_path: 
             assert info["file_bytes"] < 2 * LIMIT + (8 << 20)
         assert LIMIT <= info["bytes"] < 1.5 * LIMIT
         assert info["first_seq"] > 200
+        # Another trim may be due, which would move the log's start between the reads below.
+        info = await service.admin.log_set(bytes=100 * LIMIT)
         with pytest.raises(Trimmed, match=f"begins at {info['first_seq']}") as caught:
             await read(service, 0)
         assert caught.value.hint == str(info["first_seq"])

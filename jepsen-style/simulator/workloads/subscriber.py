@@ -90,6 +90,8 @@ class Subscriber:
     def has_read_all(self) -> bool:
         """Whether it has read the present log to its end."""
         committed_log = self._cluster.committed_log
+        if self._cursor.through is None and self._read_to > len(committed_log.messages):
+            return True  # its start is beyond the end of the log, which every node refuses
         is_there = self.through >= len(committed_log.messages)
         if is_there and self._history not in (None, committed_log.history):
             return committed_log.shared_with(self._history) >= self._had_read

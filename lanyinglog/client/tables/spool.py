@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import chain, groupby
 from operator import attrgetter
-from tempfile import SpooledTemporaryFile
 
 import msgspec
 
@@ -50,6 +49,8 @@ class RowSpool:
     """
 
     def __init__(self) -> None:
+        from tempfile import SpooledTemporaryFile  # most programs never get here, and start faster without it
+
         self._file = SpooledTemporaryFile(IN_MEMORY_BYTES_MAX)  # noqa: SIM115 - `close` closes it
         self._pages: list[_Block] = []
         self._runs: list[list[_Block]] = []

@@ -86,7 +86,7 @@ LISTED: dict[str, dict[Selector, RunBy | NotRun]] = {
         "while true": RunBy("cli/test_conditions.py"),
         "--last-seq-file": RunBy("cli/test_conditions.py"),
     },
-    "consumer-groups.md": {_PYTHON: RunBy("client/test_worker.py")},
+    "consumer-groups.md": {_PYTHON: RunBy("client/test_worker.py"), "group reject": RunBy("cli/test_group_changes.py")},
     "dashboard.md": {"key add operators": _GUIDES},
     "delayed-messages.md": {_PYTHON: RunBy("client/test_worker.py")},
     "deployment.md": {

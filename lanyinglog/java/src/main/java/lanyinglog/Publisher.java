@@ -172,7 +172,8 @@ final class Publisher {
             Operation keyed = new Operation("POST", "/v1/messages", last.deadlineMs);
             keyed.body = body.writeUtf8(",\"conditions\":[").write(last.conditions).writeUtf8("]}").readByteArray();
             JsonObject stored = last.key == null ? producer.store(keyed.body, last.deadlineMs)
-                : transport.call(keyed.header("Idempotency-Key", last.key).header("Lanyinglog-Key-Encoding", "percent"));
+                : transport.call(
+                    keyed.header("Idempotency-Key", last.key).header("Lanyinglog-Key-Encoding", "percent"));
             // A small request is quick on any link, so only its rate shows that the link has slowed.
             long quickBytes = keyed.body.length * QUICK_MS / Math.max(1, Threads.nowMs() - beganMs);
             int grown = Math.min(MERGED_BYTES_MAX, Math.max(mergedBytes, 2 * keyed.body.length));
