@@ -208,7 +208,23 @@ def _narrowing_claims(claims: Mapping[str, Any], *, is_provider: bool) -> dict[s
     beside = dict(claims)
     if is_provider:
         beside = {name: value for name, value in claims.items() if name not in _CLAIMS_OF_PROVIDERS}
-    return beside | {name: value for name, value in own.items() if value is not None}
+    narrowing = beside | own
+    if narrowing.get("push") is None:  # a null there must not undo a false beside it
+        narrowing["push"] = beside.get("push")
+    return narrowing
+
+
+def _listed(name: str, claim: object) -> list[str]:
+    """Returns the narrowing claim ``name`` if it is a list of text. Raises `BadToken` otherwise.
+
+    Null is refused too. Go and SQL give it for an empty list, so it must not mean all that the key allows.
+    """
+    if not isinstance(claim, list) or not all(isinstance(item, str) for item in claim):
+        raise BadToken(
+            f"{name} in a token must be a list of filters, and not null or a single filter: give [] for nothing, or"
+            " omit the claim for all that the key allows"
+        )
+    return claim
 
 
 def _token(claims: Mapping[str, Any], verifier: Verifier, public: str, fingerprint: bytes) -> Token:
@@ -219,11 +235,9 @@ def _token(claims: Mapping[str, Any], verifier: Verifier, public: str, fingerpri
     narrower = _narrowing_claims(claims, is_provider=verifier.is_provider)
     filters: dict[str, Any] = {}
     for name in SIGNED + TABLE_RIGHTS:
-        value = narrower.get(name)
-        value = [value] if isinstance(value, str) else value
-        if value is not None and not (isinstance(value, list) and all(isinstance(item, str) for item in value)):
-            raise BadToken(f"{name} in a token must be a list of filters")
-        filters[name] = None if value is None else tuple(map(check_filter if name in SIGNED else check_right, value))
+        if name in narrower:
+            check = check_filter if name in SIGNED else check_right
+            filters[name] = tuple(map(check, _listed(name, narrower[name])))
     issued_at, ends_at = int(claims["iat"]), int(claims["exp"])
     # Only false has a meaning: an application may already use a claim of this name for something else.
     push = narrower.get("push") is not False
