@@ -1,4 +1,6 @@
-"""Tells a user's own rows from those that the user only wrote last, so that freeing a user leaves what others use."""
+"""Tells a user's own rows and groups from those that the user only wrote last or joined first, so that freeing a user
+leaves what others use.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +12,18 @@ from lanyinglog.format.rooms import ROOMS_TABLE, MembershipKey, RoomRight
 from lanyinglog.format.tables import allowed_keys
 from lanyinglog.format.topics import covers, topic_token
 from lanyinglog.machine.tokens.key import USER, Key
+
+
+def own_group_test(owner: str, keys: Mapping[str, Key]) -> Callable[[str], bool]:
+    """Returns a test of whether a group, given by its name, is the own of the user ``owner``: a right that has `USER`
+    covers it. All keys count, as for rows.
+    """
+    user = key_and_user(owner, keys)[1]
+    if not user:
+        return lambda group: False
+    name = topic_token(user)
+    rights = {right.replace(USER, name) for key in keys.values() for right in key.groups if USER in right}
+    return lambda group: any(covers(right, group) for right in rights)
 
 
 def own_row_test(owner: str, table: str, keys: Mapping[str, Key]) -> Callable[[str], bool]:

@@ -57,11 +57,11 @@ def key_and_user(owner: str, keys: Container[str] = ()) -> tuple[str, str]:
 
 
 class SharedRows(StrEnum):
-    """What freeing an owner does with its rows that are not the user's own, and so may be used by others."""
+    """What freeing an owner does with its rows and groups that are not the user's own, and so may be used by others."""
 
     KEEP = "keep"
     DISOWN = "disown"
-    """They are written again without an owner, so that the owner's name can be erased."""
+    """They lose their owner, so that the owner's name can be erased."""
     DELETE = "delete"
 
 

@@ -11,10 +11,12 @@ from typing import Any
 
 import trio
 
-from lanyinglog.access.shared_rows import own_row_test
+from lanyinglog.access.shared_rows import own_group_test, own_row_test
 from lanyinglog.errors import BadRequest, Busy, Conflict, StorageFull
 from lanyinglog.format.batch import RunParts, encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.conditions import Condition, encode_conditions
+from lanyinglog.format.levels import DISOWNED_GROUPS_SINCE
+from lanyinglog.format.mqtt_sessions import is_shared_group
 from lanyinglog.format.owners import SharedLimit, SharedRows, is_owner, key_and_user
 from lanyinglog.format.tables import DELETES_WHEN_FULL_MAX, Row, table_topic
 from lanyinglog.log.service import LogService
@@ -60,8 +62,8 @@ class OwnerAdmin:
         """Removes some of what ``owner`` holds, and counts it. Unless ``after`` is null, call it again with that.
 
         Sessions go first, and delayed batches before rows, because their wills and puts would make new rows.
-        ``shared`` says what becomes of the rows that are not the user's own (`own_row_test`). ``keep`` names groups
-        that stay, and tables of which no row is deleted.
+        ``shared`` says what becomes of the rows and groups that are not the user's own (`access.shared_rows`). ``keep``
+        names groups that stay, and tables of which no row is deleted.
         """
         if not is_owner(owner):
             raise BadRequest(f"an owner is token:KEY:USER or anyone, not {owner!r:.99}")
@@ -73,9 +75,7 @@ class OwnerAdmin:
         groups_before = self._reader.machine.groups.held[owner]
         machine = self._reader.machine
         epochs = await owned_keys(machine.mqtt.table.by_epoch, owner, machine.mqtt.table.of_owner)
-        names = [
-            name for name in await owned_keys(machine.groups.table, owner, machine.groups.held) if name not in keep
-        ]
+        names, kept_groups = await self._sorted_groups(owner, mode, keep)
         keys = await owned_keys(machine.delayed.owned, owner, machine.delayed.held)
         for name, count, commands in self._removals(owner, iter(epochs), names, keys):
             for ticket in [self._proposer.command(kind, body) for kind, body in commands]:
@@ -85,6 +85,10 @@ class OwnerAdmin:
             freed["groups"] = max(freed["groups"], groups_before - self._reader.machine.groups.held[owner])
             if count and trio.current_time() >= ends_at:
                 return _answer(freed, after or "")
+        if not after:  # later calls would count again the groups that keep their owner
+            freed["shared_groups"] = len(kept_groups)
+            if mode != SharedRows.KEEP:
+                freed["disowned_groups"] = await self._disown_groups(owner, kept_groups)
         from_table, _, key = (after or "").partition("\0")
         for table in sorted(name for name in await self._reader.tables.tables_of(owner) if name >= from_table):
             next_key: str | None = key if table == from_table else ""
@@ -107,6 +111,33 @@ class OwnerAdmin:
                 except (Busy, Conflict):  # a full disk takes one batch of deletes at a time
                     await trio.sleep(RETRY_S)
         return _answer(freed, None)
+
+    async def _sorted_groups(self, owner: str, mode: SharedRows, keep: Container[str]) -> tuple[list[str], list[str]]:
+        """Returns the names of the groups of ``owner`` that are to be removed, and of those that stay."""
+        known = self._reader.machine.groups
+        is_own = own_group_test(owner, self._reader.access.keys)
+        removed, kept = [], []
+        for name in await owned_keys(known.table, owner, known.held):
+            group = known.table.get(name)
+            if group is None:  # it was removed during the search
+                continue
+            is_of_mqtt = is_shared_group(name, group.settings.filters)  # `_removals` spares it while it has sessions
+            if name not in keep and (mode == SharedRows.DELETE or is_of_mqtt or is_own(name)):
+                removed.append(name)
+            else:
+                kept.append(name)
+        return removed, kept
+
+    async def _disown_groups(self, owner: str, names: list[str]) -> int:
+        """Takes ``owner`` from the groups ``names``, and counts them. Below `DISOWNED_GROUPS_SINCE` they keep it."""
+        if self._reader.level < DISOWNED_GROUPS_SINCE:
+            return 0
+        for part in _parts(names):
+            table = self._reader.machine.groups.table
+            owned = [name for name in part if name in table and table[name].owner == owner]
+            for ticket in [self._proposer.command(KIND_GROUP, encode_change("disown", name)) for name in owned]:
+                await ticket.wait()
+        return len(names)
 
     def _deletion_test(self, owner: str, table: str, mode: SharedRows, keep: Container[str]) -> Callable[[str], bool]:
         """Returns a test of whether a row that ``owner`` holds in ``table``, given by its key, is to be deleted."""
@@ -186,7 +217,8 @@ def _parts(found: list[Any]) -> Iterator[list[Any]]:
 
 
 def _answer(freed: Counter[str], after: str | None) -> dict[str, Any]:
-    return {name: freed[name] for name in ("rows", "delayed", "groups", "sessions", "shared_rows")} | {"after": after}
+    counts = ("rows", "delayed", "groups", "sessions", "shared_rows", "shared_groups", "disowned_groups")
+    return {name: freed[name] for name in counts} | {"after": after}
 
 
 def _row(

@@ -37,6 +37,7 @@ from lanyinglog.format.batch import crc32c
 from lanyinglog.format.groups import CHANGEABLE, GroupSettings, Mode, check_group
 from lanyinglog.format.levels import (
     CRASH_LIMIT_SINCE,
+    DISOWNED_GROUPS_SINCE,
     GROUP_CHANGES_SINCE,
     HOLD_SINCE,
     MANY_GAPS_SINCE,
@@ -419,6 +420,13 @@ class Groups:
         add_held(self.held, group.owner, -1)
         self.holding.pop(name, None)
 
+    def _disown(self, name: str, at: ApplyContext) -> None:
+        """Forgets who has created a group, which then counts towards nobody's share. Its settings stay."""
+        group = self._known(name)
+        add_held(self.held, group.owner, -1)
+        group.owner = ""
+        self._changed.add(name.encode())
+
     def _set(self, name: str, at: ApplyContext, options: Mapping[str, Any]) -> None:
         """Changes some settings. What is settled, failed or skipped stays so."""
         group = self._known(name)
@@ -641,6 +649,7 @@ def _key(name: str, seq: int) -> bytes:
 _CHANGES: Mapping[str, Callable[..., None]] = {
     "create": Groups._create,
     "remove": Groups._remove,
+    "disown": Groups._disown,
     "set": Groups._set,
     "seek": Groups._seek,
     "seek_back": Groups._seek_back,
@@ -655,6 +664,8 @@ def level_needed(verb: str, *values: Any) -> int:
     """The feature level that a command for one group needs, beyond that of groups as such."""
     if verb == "create" and len(values) > 3:
         return CRASH_LIMIT_SINCE
+    if verb == "disown":
+        return DISOWNED_GROUPS_SINCE
     if verb == "seek_back":
         return SEEK_BACK_SINCE
     if verb == "set" and bool(values) and values[0].get("hold") is not None:
@@ -671,9 +682,9 @@ def level_needed(verb: str, *values: Any) -> int:
 
 def encode_change(verb: str, group: str, *values: object) -> bytes:
     """The body of a command for one group: ``create`` with options, the first seq, and perhaps an owner and
-    `Group.crashes_max`, ``remove``, ``pause`` with true or false, ``set`` with options, ``seek`` with a seq and a
-    random id, ``seek_back`` with those and the seqs of redriven dead letters, ``redrive`` and ``drop`` with a range of
-    dead letters, ``clear`` with a count of missed messages and the log's first seq."""
+    `Group.crashes_max`, ``remove``, ``disown``, ``pause`` with true or false, ``set`` with options, ``seek`` with a seq
+    and a random id, ``seek_back`` with those and the seqs of redriven dead letters, ``redrive`` and ``drop`` with a
+    range of dead letters, ``clear`` with a count of missed messages and the log's first seq."""
     assert verb in _CHANGES
     return codec.pack([verb, group, *values])
 

@@ -1,8 +1,8 @@
-"""Which rows ``key free`` takes for a user's own."""
+"""Which rows and groups ``key free`` takes for a user's own."""
 
 import pytest
 
-from lanyinglog.access.shared_rows import own_row_test
+from lanyinglog.access.shared_rows import own_group_test, own_row_test
 from lanyinglog.format import rooms
 from lanyinglog.machine.tokens.key import Key
 
@@ -35,3 +35,10 @@ def test_a_row_is_a_users_own_if_a_right_to_write_covers_it_by_the_users_name(ta
 def test_the_users_name_counts_as_it_is_escaped():
     is_own = own_row_test("token:web:a.b", "settings", {"web": KEY})
     assert is_own("a%2Eb") and not is_own("a.b")
+
+
+def test_a_group_is_a_users_own_if_a_right_of_any_key_covers_it_by_the_users_name():
+    keys = {"web": Key("x", groups=("tickets", "team.>")), "next": Key("x", groups=("inbox.{sub}", "of.{sub}.>"))}
+    names = ["inbox.a%2Eb", "of.a%2Eb.phone", "inbox.ben", "tickets", "team.a%2Eb"]
+    assert list(filter(own_group_test("token:web:a.b", keys), names)) == names[:2]
+    assert not any(map(own_group_test("anyone", keys), names))

@@ -27,7 +27,7 @@ RIGHTS = {
     "presence": ["room.{room:teacher}.>"],
     "publish": ["room.{room:speaker}.chat", "typing.{room}"],
     "table_write": ["push.rooms:{room:teacher}", "hidden:{room:teacher}", "read:{room}.{sub}", "wiki"],
-    "groups": ["of.{sub}"],
+    "groups": ["of.{sub}", "team.*"],
 }
 
 
@@ -183,3 +183,24 @@ def test_freeing_a_teacher_leaves_the_class_and_what_is_to_be_kept(school, last,
     assert free("--shared=delete").rows[0]["rows"] == 0
     assert backend.rooms.members(room) == members
     assert bool(backend.table("hidden").get(f"{room}.9")) == bool(members)
+
+
+@pytest.mark.parametrize(("last", "stays"), [("disown", True), ("delete", False)])
+def test_freeing_a_user_removes_her_own_group_and_leaves_the_teams(school, last, stays):
+    def free(shared):
+        arguments = ("key", "free", "web", f"--user={user}", f"--shared={shared}", "--yes")
+        return run(*arguments, f"--dir={school.cluster.directory}").rows[0]
+
+    def owners():
+        rows = school.backend.ask("groups")["rows"]
+        return {row["group"]: row.get("end_user") for row in rows if row["group"] in (own, team)}
+
+    user = f"agent-{last}"
+    own, team = f"of.{user}", f"team.{last}"
+    for group in (own, team):
+        with school.connect("edge", user) as client:
+            assert isinstance(client.ask(work(group, "prices.tea")), Working)
+    assert free("keep").items() >= {"groups": 1, "shared_groups": 1}.items()
+    assert owners() == {team: f"token:web:{user}"}
+    assert free(last)["groups"] == (0 if stays else 1)
+    assert owners() == ({team: None} if stays else {})

@@ -198,6 +198,16 @@ def test_missed_messages_are_cleared_only_from_level_10_on() -> None:
         assert machine.groups.table["g"].cleared == cleared
 
 
+def test_a_group_loses_its_owner_only_from_level_18_on() -> None:
+    machine, owner = StateMachine(), "token:web:anna"
+    create, disown = encode_change("create", "g", {"filters": ["orders"]}, 1, owner), encode_change("disown", "g")
+    for level, held in ((17, {owner: 1}), (18, {})):
+        for command in ((KIND_LEVEL, encode_level(level, "1.0")), (KIND_GROUP, create), (KIND_GROUP, disown)):
+            machine.apply(machine.applied + 1, encode_entry(1, [command]))
+        group = machine.groups.table["g"]
+        assert (machine.groups.held, group.owner, group.settings.hold) == (held, next(iter(held), ""), False)
+
+
 def test_a_transaction_is_stored_at_the_first_level_that_has_them() -> None:
     log = MqttMachine(SINCE[KIND_TRANSACTION])
     log.apply(KIND_BATCH, _batch("orders", 1))

@@ -19,6 +19,7 @@ from lanyinglog.machine.tokens.access import check_name
 
 _COLUMNS = ("limit", "used", "max", "key", "user", "held")
 _FREED = {"rows": "rows", "delayed": "delayed batches", "groups": "consumer groups", "sessions": "MQTT sessions"}
+_KEPT = ("shared_rows", "shared_groups")
 _SHARED_FATES = {
     SharedRows.KEEP: "stay, and still count as the user's",
     SharedRows.DISOWN: "stay, and then belong to nobody",
@@ -75,13 +76,19 @@ def usage(name: str | None, user: str | None, client: Client, form: str) -> None
     output.print_rows(rows, columns, form=form, empty=f"{user or name} holds nothing")
 
 
+def _note_kept(count: int, noun: str, *, is_disowned: bool) -> None:
+    if count:
+        state = "belong to nobody now" if is_disowned else "still count as the user's"
+        output.note(f"kept {count:,} {noun} that others may use, which {state}")
+
+
 @click.command(cls=Command)
 @click.argument("name", metavar="KEY")
 @_USER
 @click.option(
     "--shared",
     type=click.Choice([choice.value for choice in SharedRows]),
-    help="For rows that no {sub} permission covers: disown keeps them without the user's name.  [disown]",
+    help="For rows and groups that no {sub} permission covers: disown keeps them without the user's name.  [disown]",
 )
 @click.option(
     "--keep", multiple=True, metavar="NAME", help="A group, or a table, of which nothing is deleted. May be repeated."
@@ -93,8 +100,9 @@ def free(
 ) -> None:
     """Remove all that a user holds: rows, retained and delayed messages, consumer groups and MQTT sessions.
 
-    A row is held by the user who wrote it last, and a group by the user who created it. Only the rows and retained
-    messages that a permission with {sub} covers are deleted. The others stay without an owner. Published messages stay.
+    A row is held by the user who wrote it last, and a group by the user who created it. Only the rows, retained
+    messages and groups that a permission with {sub} covers are removed. The others stay without an owner. Published
+    messages stay.
     """
     owner, who = _owner(name, user), "clients without a token" if user is None else f"{user} of key {name}"
     _check_known(client, name, owner)
@@ -107,21 +115,21 @@ def free(
         held = [f"{row['limit']}: {row['held']:,}" for row in _usage(client, owner) if row["limit"] != "producers"]
         if held:
             fate = _SHARED_FATES[SharedRows(shared or SharedRows.DISOWN)]
-            output.confirm(f"Remove what is held by {who} ({'; '.join(held)})? Shared rows {fate}.")
+            output.confirm(f"Remove what is held by {who} ({'; '.join(held)})? Shared rows and groups {fate}.")
     freed = Counter[str]()
     for log in _logs(client):
         after: str | None = ""
         while after is not None:
             answer = client.log(log).ask("owner_free", owner=owner, after=after, **given)
-            freed.update({kind: answer.get(kind, 0) for kind in (*_FREED, "shared_rows")})
+            freed.update({kind: answer.get(kind, 0) for kind in (*_FREED, *_KEPT, "disowned_groups")})
             after = answer["after"]
     removed = ", ".join(f"{freed[kind]:,} {noun}" for kind, noun in _FREED.items() if freed[kind]) or "nothing"
     row = {"key": name, "user": user} | {kind: freed[kind] for kind in _FREED}
-    row |= {"shared_rows": kept} if (kept := freed["shared_rows"]) else {}
+    row |= {kind: freed[kind] for kind in _KEPT if freed[kind]}
     output.print_result(row, f"removed {removed} of {who}", form=form)
-    if kept and output.is_table(form):
-        state = "still count as the user's" if shared == SharedRows.KEEP else "belong to nobody now"
-        output.note(f"kept {kept:,} rows that others may use, which {state}")
+    if output.is_table(form):
+        _note_kept(freed["shared_rows"], "rows", is_disowned=shared != SharedRows.KEEP)
+        _note_kept(freed["shared_groups"], "consumer groups", is_disowned=bool(freed["disowned_groups"]))
     if user is not None and topic_token(user) != user and output.is_table(form):
         output.note(f"topics, groups and the keys of rows spell this name {topic_token(user)}")
     if user is not None and freed.total() and output.is_table(form):
