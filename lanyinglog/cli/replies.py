@@ -18,8 +18,10 @@ if TYPE_CHECKING:
 async def call_and_reply(call: Callable[[Job], Awaitable[Any]], client: Client, allow: str, job: Job) -> None:
     """Runs the handler for ``job``, and publishes its result if the job is a request.
 
-    A request for a reply on a topic that is not allowed becomes a dead letter before the handler runs.
+    A request for a reply on a topic that is not allowed becomes a dead letter before the handler runs. ``allow``
+    also applies to a handler that replies itself.
     """
+    job._allow_replies = allow
     if RESPONSE_TOPIC not in job.headers:
         await call(job)
         return
@@ -31,7 +33,7 @@ async def call_and_reply(call: Callable[[Job], Awaitable[Any]], client: Client, 
     result = await call(job)
     if result is not None and not job.ended:
         try:
-            await client.reply(job, result, allow=allow)
+            await client.reply(job, result)
         except (BadRequest, BadTopic, TypeError) as error:  # a retry would only repeat the handler's effects
             _reject(job, error)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import secrets
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, closing, contextmanager
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -13,17 +13,19 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
+from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.errors import BadRequest, LanyingError, NotSent, Rewound, Unavailable, UnknownLog
 from lanyinglog.format.batch import Message
 from lanyinglog.format.content import CORRELATION_DATA, REPLIES, RESPONSE_TOPIC, Headers
-from lanyinglog.format.topics import REPLY_PREFIX, check_filter, check_published, matcher
+from lanyinglog.format.reply_topics import new_reply_filters
+from lanyinglog.format.topics import check_filter, check_published, matcher
 
 REPLY_TOPICS_MAX = 16
 """How many reply topics one client may use. Each needs a connection."""
 SINGLE_USE = "\0"
 """In place of a reply topic: a new one for this request alone. It is for a client that requests on behalf of others,
-because whoever knows a reply topic may read it."""
+because a node of the previous release lets whoever knows a reply topic read it."""
 _ID_BYTES = 12
 
 
@@ -32,20 +34,22 @@ class HasHeaders(Protocol):
     def headers(self) -> Mapping[str, str]: ...
 
 
-def reply_address(request: HasHeaders, headers: Headers | None, allow: str) -> tuple[str, Headers | None]:
+def reply_address(request: HasHeaders, headers: Headers | None, allow: str | None) -> tuple[str, Headers | None]:
     """The topic and headers of the reply to ``request``. Raises `BadRequest` or `BadTopic`.
 
     The requester chooses the topic, and the reply is published with the responder's rights. So the topic must match
-    `REPLIES` or the filter ``allow``, and ``>`` matches no reserved topic.
+    `REPLIES` or the filter ``allow``, and ``>`` matches no reserved topic. A job brings the default of ``allow``.
     """
     if not isinstance(getattr(request, "headers", None), Mapping):
         raise TypeError(f"reply needs the message or job to reply to, not {request!r:.99}")
     if (topic := request.headers.get(RESPONSE_TOPIC)) is None:
         raise BadRequest(f"the message is no request: it has no header {RESPONSE_TOPIC}")
+    if allow is None:
+        allow = request._allow_replies if isinstance(request, Job) else REPLIES
     if not matcher((REPLIES, check_filter(allow)))(check_published(topic)):
         raise BadRequest(
             f"the request wants its reply on {topic!r}, which does not match {allow!r}: a responder names further"
-            " topics with allow, or with --allow-replies"
+            " topics with allow, and under lanyinglog work with --allow-replies"
         )
     correlation = request.headers.get(CORRELATION_DATA)
     return topic, headers if correlation is None else {**(headers or {}), CORRELATION_DATA: correlation}
@@ -138,11 +142,11 @@ class ReplyTopic:
 
 
 class ReplyTopics:
-    """A client's reply topics. ``subscribe`` subscribes to the new messages of one."""
+    """A client's reply topics. ``subscribe`` subscribes to the new messages of some filters."""
 
-    def __init__(self, tasks: TaskGroup, subscribe: Callable[[str], Subscription]) -> None:
+    def __init__(self, tasks: TaskGroup, subscribe: Callable[[Sequence[str]], Subscription]) -> None:
         self._tasks, self._subscribe = tasks, subscribe
-        self._own = _new_topic()
+        self._own = new_reply_filters()
         self._topics: dict[str, ReplyTopic] = {}
 
     @contextmanager
@@ -152,18 +156,17 @@ class ReplyTopics:
             yield self._lasting(topic)
             return
         self._lasting(None).start()  # or the connection would close with each request's subscription
-        name = _new_topic()
-        with closing(ReplyTopic(name, self._tasks, lambda: self._subscribe(name))) as replies:
+        name, secret = new_reply_filters()
+        with closing(ReplyTopic(name, self._tasks, lambda: self._subscribe([name, secret]))) as replies:
             yield replies
 
     def _lasting(self, topic: str | None) -> ReplyTopic:
-        name = self._own if topic is None else check_published(topic)
+        filters: Sequence[str] = self._own
+        if topic is not None:
+            filters = [check_published(topic)]
+        name = filters[0]
         if name not in self._topics:
             if len(self._topics) >= REPLY_TOPICS_MAX:
                 raise BadRequest(f"a client uses at most {REPLY_TOPICS_MAX} reply topics: requests can share one")
-            self._topics[name] = ReplyTopic(name, self._tasks, lambda: self._subscribe(name))
+            self._topics[name] = ReplyTopic(name, self._tasks, lambda: self._subscribe(filters))
         return self._topics[name]
-
-
-def _new_topic() -> str:
-    return f"{REPLY_PREFIX}{secrets.token_hex(_ID_BYTES)}"

@@ -144,6 +144,22 @@ def test_a_worker_replies_on_the_topics_that_it_allows_and_below_reply(cluster, 
         assert client.request("wider", [2]).json() == [2, 2]
 
 
+def test_allow_replies_is_the_default_for_a_handler_that_replies_itself():
+    def answer(job):
+        worker = lanyinglog.sync.current_worker()
+        with pytest.raises(lanyinglog.BadRequest, match="does not match 'other'"):
+            worker.client.reply(job, "never", allow="other")
+        worker.client.reply(job, "at once")
+        with worker.transaction(job) as result:
+            result.reply(job, "in the transaction")
+
+    with temporary_cluster() as cluster, lanyinglog.sync.connect(cluster.servers) as client:
+        client.publish("quotes", "?", headers={"response-topic": "user.anna.replies"})
+        cluster.handle("quotes", "quotes", answer, allow_replies="user.*.replies")
+        replies = client.history("user.anna.replies").messages
+        assert [reply.text for reply in replies] == ["at once", "in the transaction"]
+
+
 def test_sigterm_finishes_the_jobs_in_progress_and_takes_no_more(cluster, client, tmp_path):
     client.publish_many("slow", ["1", "2", "3", "4", "5"])
     with (

@@ -13,7 +13,7 @@ from typing import Any, Protocol, Self, overload
 from lanyinglog.client import tracing
 from lanyinglog.client.consumer.handler_errors import Cause, cause_of, describe, is_contained, trace_of
 from lanyinglog.errors import BadRequest
-from lanyinglog.format.content import Parsed, as_json, as_text
+from lanyinglog.format.content import REPLIES, Parsed, as_json, as_text
 from lanyinglog.format.groups import DEAD_TIME
 from lanyinglog.text.values import Duration, seconds
 from lanyinglog.wire.groups import DELAY_S_MAX, REASON_BYTES_MAX, AckKind
@@ -76,6 +76,7 @@ class Job:
     """
 
     __slots__ = (
+        "_allow_replies",
         "_batch",
         "_commit_error",
         "_failures",
@@ -146,6 +147,7 @@ class Job:
         self._failures = 0  # before this attempt
         self._guards = 0  # its open blocks: `with job:` and transactions
         self._max_deliver = max_deliver
+        self._allow_replies = REPLIES  # the default of `allow` for its reply
         self._batch: BatchOutcome | None = None
         self._outcome: AckKind | None = None  # known at once, whereas the worker's thread sets `ended`
         self._has_raised = False
