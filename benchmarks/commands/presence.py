@@ -152,7 +152,8 @@ class _School:
         names = [f"u{number}" for number in range(sizes.users)]
         rooms = [number * sizes.rooms // sizes.users for number in range(sizes.users)]
         with lanyinglog.sync.connect(cluster.servers) as client:
-            key = client.ask("key_set", key="web", public=public, subscribe=["room.{room}.>"])
+            topics = ["room.{room}.>"]
+            key = client.ask("key_set", key="web", public=public, subscribe=topics, presence=topics)
             client.rooms.add_many([(str(room), name, "") for room, name in zip(rooms, names, strict=True)])
         sign = partial(tokens.sign, private, key="web", cluster=key["cluster"], life_s=3_600)
         self.users = [_User(name, room, sign(user=name)) for room, name in zip(rooms, names, strict=True)]

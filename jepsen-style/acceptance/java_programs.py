@@ -28,7 +28,7 @@ LIST_JARS = ("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-class
 JUNIT = "org.junit.runner.JUnitCore"
 KEYS = {
     "java-app": "--push --publish java.user.{sub}.> --subscribe java.user.{sub}.> --subscribe java.room.{room}.>"
-    " --table-read java.carts:{sub} --table-write java.carts:{sub}",
+    " --presence java.room.{room}.> --table-read java.carts:{sub} --table-write java.carts:{sub}",
     "java-shop": "--backend --change-rooms --publish java.> --publish log1.java.> --publish $push.notify"
     " --subscribe java.> --subscribe log1.java.> --group java.> --table-read java.> --table-write java.>",
 }

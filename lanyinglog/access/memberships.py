@@ -7,6 +7,7 @@ Invariants
 
 1. A loaded user has every change up to ``through``, and possibly later ones.
 2. So after `reach` for a seq, the rights that follow from the rooms are at least as new as that message.
+3. Only the `ROOMS_OF_USER_MAX` memberships of a user with the lowest seqs count, so all processes choose the same.
 """
 
 from __future__ import annotations
@@ -15,13 +16,23 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
+from heapq import heappush, heappushpop
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import trio
 
-from lanyinglog.errors import BadRequest, LanyingError, NoLeader, Trimmed
+from lanyinglog.errors import LanyingError, NoLeader, Trimmed
 from lanyinglog.format.results import Page
-from lanyinglog.format.rooms import BY_ROOM, ROOMS_TABLE, ROOMS_TOPIC, MembershipKey, role_in, user_prefix
+from lanyinglog.format.rooms import (
+    BY_ROOM,
+    ROOMS_OF_USER_MAX,
+    ROOMS_TABLE,
+    ROOMS_TOPIC,
+    MembershipKey,
+    role_in,
+    user_prefix,
+)
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import PAGE_ROWS_MAX, KeySet, keyed_messages
 from lanyinglog.format.topics import topic_token
@@ -30,7 +41,6 @@ from lanyinglog.tasks.shared_call import SharedCall
 if TYPE_CHECKING:  # `key test` also runs on Windows, where the log can't be imported
     from lanyinglog.log.interfaces import ReadableLog
 
-ROOMS_OF_USER_MAX = 10_000
 FOLLOW_INTERVAL_S = 0.2
 KEEP_S, KEPT_USERS_MAX = 10.0, 1_000
 """The rooms of a user who has left are kept for a moment, or each HTTP request would read them again."""
@@ -45,14 +55,46 @@ _Change = tuple[int, str, bytes]  # seq, room, value
 _token_of = lru_cache(maxsize=16_384)(topic_token)  # also lets the members of a room share one string
 
 
+class OldestRooms:
+    """Collects one user's memberships in any order, and keeps the `ROOMS_OF_USER_MAX` that were written first."""
+
+    def __init__(self) -> None:
+        self._newest_first: list[tuple[int, str, str]] = []  # a heap of negated seq, room and role
+        self.has_too_many = False
+
+    def add(self, seq: int, room: str, role: str) -> None:
+        if len(self._newest_first) < ROOMS_OF_USER_MAX:
+            heappush(self._newest_first, (-seq, room, role))
+        else:
+            heappushpop(self._newest_first, (-seq, room, role))
+            self.has_too_many = True
+
+    def roles(self) -> dict[str, str]:
+        """The role in each room that it has kept, by the room's escaped name."""
+        return {_token_of(room): role for _, room, role in self._newest_first}
+
+
 class UserRooms:
     """One user's rooms. ``roles`` has the role in each, by the room's escaped name. It counts only if ``is_loaded``."""
 
-    __slots__ = ("changes_early", "is_loaded", "loading", "memberships", "roles", "seq", "user", "version", "watchers")
+    __slots__ = (
+        "changes_early",
+        "has_too_many",
+        "is_loaded",
+        "loading",
+        "memberships",
+        "roles",
+        "seq",
+        "user",
+        "version",
+        "watchers",
+    )
 
     def __init__(self, memberships: Memberships, user: str) -> None:
         self.memberships, self.user = memberships, user
         self.roles: dict[str, str] = {}
+        self.has_too_many = False
+        """Whether the user is in further rooms, which give no rights."""
         self.is_loaded = False
         self.version = 0
         """Rises with each change."""
@@ -80,10 +122,18 @@ class UserRooms:
         if self.changes_early is not None:
             self.changes_early.append((seq, room, value))
         elif self.is_loaded and seq > self.seq:
-            if not value:
-                self.roles.pop(topic_token(room), None)
-            elif len(self.roles) < ROOMS_OF_USER_MAX or topic_token(room) in self.roles:
-                self.roles[topic_token(room)] = role_in(value)
+            self._change(topic_token(room), value)
+
+    def _change(self, token: str, value: bytes) -> None:
+        if value and token not in self.roles and len(self.roles) >= ROOMS_OF_USER_MAX:
+            self.has_too_many = True
+            return
+        if value:
+            self.roles[token] = role_in(value)
+        else:
+            self.roles.pop(token, None)
+        if self.has_too_many:  # another room may count now, and only the rows say which
+            self.is_loaded = False
 
     def notify(self) -> None:
         self.version += 1
@@ -95,7 +145,10 @@ class ListedRooms(UserRooms):
     """A user's rooms as they were listed. They follow no log, so they serve only for checks."""
 
     def __init__(self, roles: Mapping[str, str]) -> None:
-        self.roles = {topic_token(room): role for room, role in roles.items()}
+        """``roles`` has the role in each room, from the oldest membership to the newest."""
+        oldest = islice(roles.items(), ROOMS_OF_USER_MAX)
+        self.roles = {topic_token(room): role for room, role in oldest}
+        self.has_too_many = len(roles) > ROOMS_OF_USER_MAX
 
     def are_unknown_for(self, topic: str) -> bool:
         return False
@@ -168,21 +221,22 @@ class Memberships:
         early: list[_Change] = []
         rooms.changes_early = early
         try:
-            roles, seq = await self._read_rows(rooms.user)
+            oldest, seq = await self._read_rows(rooms.user)
             is_complete = rooms.changes_early is early
         finally:
             rooms.changes_early = None
         if is_complete:
-            rooms.roles, rooms.seq, rooms.is_loaded = roles, seq, True
+            rooms.roles, rooms.has_too_many = oldest.roles(), oldest.has_too_many
+            rooms.seq, rooms.is_loaded = seq, True
             for change in early:
                 rooms.apply(*change)
             rooms.notify()
 
-    async def _read_rows(self, user: str) -> tuple[dict[str, str], int]:
+    async def _read_rows(self, user: str) -> tuple[OldestRooms, int]:
         """Reads the user's role in each room, and returns those with the seq of the first page. Later pages may be
         newer, which the changes after it even out.
         """
-        prefix, roles, seqs = user_prefix(user), dict[str, str](), []
+        prefix, oldest, seqs = user_prefix(user), OldestRooms(), []
         after: str | None = ""
         while after is not None:
             keys = KeySet((prefix.encode(),))
@@ -191,12 +245,10 @@ class Memberships:
             for row in page.rows:
                 room = row.key.removeprefix(prefix)
                 if room:
-                    roles[_token_of(room)] = role_by_value[row.value]
-            if len(roles) > ROOMS_OF_USER_MAX:
-                raise BadRequest(f"{user!r} is in more than {ROOMS_OF_USER_MAX} rooms: remove the user from some")
+                    oldest.add(row.seq, room, role_by_value[row.value])
             seqs.append(page.seq)
             after = page.after
-        return roles, seqs[0]
+        return oldest, seqs[0]
 
     # -------------------------------------------------------------------------------------------------------- following
     def reach_now(self, seq: int) -> bool:

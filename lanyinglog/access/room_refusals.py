@@ -9,12 +9,24 @@ import re
 from collections.abc import Mapping, Sequence
 from urllib.parse import unquote
 
-from lanyinglog.format.rooms import ROOMS_TABLE, MembershipKey, RoomRight
+from lanyinglog.format.rooms import ROOMS_OF_USER_MAX, ROOMS_TABLE, MembershipKey, RoomRight
 from lanyinglog.format.tables import allowed_keys
 from lanyinglog.format.topics import covers, topic_token
 
 _LIST = re.compile(r"(user|room):[0-9]+:(.+):")
 _NEEDS_OPTION = "that requires --change-rooms or --change-rooms-as"
+_NO_MEMBER = "the user is not a member"
+_BEYOND_LIMIT = (
+    f", or that room is beyond the limit: the user is in more than {ROOMS_OF_USER_MAX:,} rooms, and only the oldest"
+    " give permissions. Remove the user from some"
+)
+
+
+def with_limit(refusal: str) -> str:
+    """``refusal`` for a user with too many rooms, of whom a process knows only those that give rights."""
+    if _NO_MEMBER in refusal:
+        return refusal + _BEYOND_LIMIT
+    return refusal
 
 
 def why_not_in_room(rights: Sequence[RoomRight], roles: Mapping[str, str], asked: str) -> str | None:
@@ -36,7 +48,7 @@ def why_not_in_room(rights: Sequence[RoomRight], roles: Mapping[str, str], asked
     if topic_token(room) != token:
         return None
     if token not in roles:
-        return f"the user is not a member of the room {room!r}"
+        return f"{_NO_MEMBER} of the room {room!r}"
     needed = dict.fromkeys(roles_by_token[token])
     if None in needed or roles[token] in needed:
         return "the key allows it, but the token's own claims do not"
@@ -72,13 +84,13 @@ def refused_change(rights: Sequence[RoomRight], roles: Mapping[str, str], key: s
     why = why_not_in_room(rights, roles, f"{ROOMS_TABLE}:{token}")
     if why is None:
         if membership.user == user and token not in roles:
-            why = "the user is not a member, and to join requires --change-rooms"
+            why = f"{_NO_MEMBER}, and to join requires --change-rooms"
         else:
             why = _NEEDS_OPTION
     return f"may not change the members of {membership.room!r}: {why}"
 
 
-def refused_list(prefix: str) -> str | None:
+def refused_list(prefix: str, roles: Mapping[str, str]) -> str | None:
     """What a user of a key with rooms is told about the rows of `ROOMS_TABLE` that begin with ``prefix``."""
     found = _LIST.fullmatch(prefix)
     if found is None:
@@ -86,4 +98,6 @@ def refused_list(prefix: str) -> str | None:
     kind, name = found.groups()
     if kind == "user":
         return f"may not list the rooms of {name!r}, who is another user"
-    return f"may not list the members of {name!r}: the user is not a member of that room"
+    if topic_token(name) in roles:
+        return f"may not list the members of {name!r}: that requires a key with --presence for the room's topics"
+    return f"may not list the members of {name!r}: {_NO_MEMBER} of that room"

@@ -24,6 +24,10 @@ ROOMS_TOPIC = tables.table_topic(ROOMS_TABLE)
 ROOM_BYTES_MAX = 64
 MEMBERSHIPS_AT_ONCE_MAX = 1_000
 """So many fit into a batch, with the longest names."""
+ROOMS_OF_USER_MAX = 10_000
+"""So many rooms give a user permissions: those whose memberships were written first."""
+BY_USER = "user:"
+"""Begins the keys of all rows by user."""
 BY_ROOM = "room:"
 """Begins the keys of all rows by room."""
 ROOM = "{room"
@@ -89,7 +93,7 @@ def check_role(role: str) -> str:
 # ---------------------------------------------------------------------------------------------------------------- rows
 def user_prefix(user: str) -> str:
     """The prefix of the keys of the rows that list the rooms of ``user``."""
-    return f"user:{len(user)}:{user}:"
+    return f"{BY_USER}{len(user)}:{user}:"
 
 
 def room_prefix(room: str) -> str:

@@ -12,7 +12,7 @@ from support.access.room_members import is_allowed, member_of_7b, rights
 from lanyinglog.access.memberships import ListedRooms
 from lanyinglog.access.rights import ALL, ANYONE, OPEN, Rights, Token, is_for_end_users
 from lanyinglog.errors import BadTopic, Forbidden
-from lanyinglog.format.rooms import ROOMS_TABLE, membership_keys
+from lanyinglog.format.rooms import ROOMS_TABLE, membership_keys, room_prefix
 from lanyinglog.format.topics import covers, matcher, topic_token
 from lanyinglog.machine.tokens.key import Key
 from lanyinglog.wire.operations import Right
@@ -207,7 +207,7 @@ def test_a_user_reads_no_membership_of_others_in_other_rooms() -> None:
     ],
 )
 def test_an_end_user_sees_names_only_in_rooms_unless_the_key_says_where(options, named) -> None:
-    key = Key("public", subscribe=("lobby", "room.{room}"), rooms=True, **options)
+    key = Key("public", subscribe=("lobby", "room.{room}"), publish=("room.{room}",), rooms=True, **options)
     anna = replace(rights("anna", key), rooms=ListedRooms({"7b": ""}))
     assert [topic for topic in ("lobby", "room.7b", "room.8a") if is_allowed(anna.check_presence, topic)] == named
 
@@ -233,3 +233,36 @@ def test_the_size_of_a_table_is_for_operators_and_those_who_may_read_all_of_it()
 
 def test_an_open_node_allows_the_console() -> None:
     assert is_allowed(OPEN.check_campaigns) and not is_allowed(Rights(watch=True).check_campaigns)
+
+
+@pytest.mark.parametrize(
+    ("more", "listed", "present"),
+    [
+        ({}, [], []),
+        ({"publish": ("feedback.{sub}",)}, [], []),
+        ({"publish": ("room.{room:teacher}",)}, ["7b", "8a"], ["7b", "8a"]),
+        ({"table_write": ("boards:{room}",)}, ["7b", "8a"], ["7b", "8a"]),
+        ({"table_write": ("push.rooms:{room:teacher}",)}, ["8a"], []),
+        ({"presence": ("room.{room}",)}, ["7b", "8a"], ["7b", "8a"]),
+        ({"presence": ("room.{room:teacher}",)}, ["8a"], ["8a"]),
+        ({"presence": ("room.7b",)}, ["7b"], ["7b"]),
+        ({"presence": (), "publish": ("room.{room}",)}, [], []),
+        ({"backend": True}, ["7b", "8a"], ["7b", "8a"]),
+    ],
+)
+def test_members_see_each_other_only_if_their_key_writes_in_rooms_or_says_so(more, listed, present):
+    key = Key("public", subscribe=("room.{room}",), rooms=True, **more)
+    roles = {"7b": "", "8a": "teacher"}
+    anna = replace(rights("anna", key), rooms=ListedRooms(roles))
+    assert [room for room in roles if is_allowed(anna.check_presence, f"room.{room}")] == present
+    for room in roles:
+        others, own = (membership_keys(room, user)[1].encode() for user in ("ben", "anna"))
+        assert anna.readable_keys(ROOMS_TABLE).has(others) == (room in listed)
+        assert is_allowed(anna.check_table_read, ROOMS_TABLE, [others]) == (room in listed)
+        assert is_allowed(anna.check_table_read, ROOMS_TABLE, [own])
+
+
+def test_the_refusal_of_a_list_of_members_names_the_option():
+    anna = rights("anna", Key("public", subscribe=("room.{room}",), rooms=True))
+    with pytest.raises(Forbidden, match="members of '7b': that requires a key with --presence"):
+        replace(anna, rooms=ListedRooms({"7b": ""})).readable_keys(ROOMS_TABLE, room_prefix("7b").encode())

@@ -19,27 +19,32 @@ from support.prerequisites import needs
 from support.waiting import until
 
 import lanyinglog
+from lanyinglog.format.reply_topics import new_reply_filters
 from lanyinglog.net.address import WEB_PORT_OFFSET
 
 pytestmark = needs("Linux")  # for 127.0.0.2
 
-BASE = ("--publish", "orders", "--subscribe", "orders")
+BASE = ("--publish", "orders", "--subscribe", "orders", "--subscribe", "channel.{room}")
 EVENTS = "text/event-stream"
-REPLY, CODE = "_reply.5f0c9a1d7be2", "123456"
-COLUMNS = ["publish", "read", "own_reply", "all_replies", "names", "others_key", "login_code", "keys", "secrets"]
+REPLY, SECRET = new_reply_filters()
+CODE = "123456"
+COLUMNS = [
+    "publish", "read", "own_reply", "others_reply", "all_replies", "names", "members", "others_key", "login_code",
+    "keys", "secrets",
+]  # fmt: skip
 CALLERS = {  # "-" marks what a way of connecting has no call for
-    "no token":                   "no      no   no        no          no    no         no         no   no",
-    "token":                      "yes     yes  yes       no          no    no         no         no   no",
-    "token --push":               "yes     yes  yes       no          no    no         no         no   no",
-    "token --campaigns":          "yes     yes  yes       no          no    no         no         no   no",
-    "token --backend":            "yes     yes  yes       no          yes   no         no         no   no",
-    "token --admin":              "yes     yes  yes       no          yes   no         yes        yes  no",
-    "certificate without a rule": "no      no   no        no          no    no         -          no   no",
-    "certificate with a rule":    "yes     yes  yes       no          yes   yes        -          no   no",
-    "certificate revoked":        "no      no   no        no          no    no         -          no   no",
-    "certificate --full":         "yes     yes  yes       yes         yes   yes        -          yes  yes",
-    "certificate admin":          "yes     yes  yes       yes         yes   yes        -          yes  yes",
-    "certificate pusher.invalid": "yes     yes  yes       yes         yes   yes        -          yes  yes",
+    "no token":                   "no    no    no    no    no    no    no    no    no    no    no",
+    "token":                      "yes   yes   yes   no    no    no    no    no    no    no    no",
+    "token --push":               "yes   yes   yes   no    no    no    no    no    no    no    no",
+    "token --campaigns":          "yes   yes   yes   no    no    no    no    no    no    no    no",
+    "token --backend":            "yes   yes   yes   no    no    yes   yes   yes   no    no    no",
+    "token --admin":              "yes   yes   yes   no    no    yes   yes   yes   yes   yes   no",
+    "certificate without a rule": "no    no    no    no    no    no    no    no    -     no    no",
+    "certificate with a rule":    "yes   yes   yes   no    no    yes   no    yes   -     no    no",
+    "certificate revoked":        "no    no    no    no    no    no    no    no    -     no    no",
+    "certificate --full":         "yes   yes   yes   yes   yes   yes   yes   yes   -     yes   yes",
+    "certificate admin":          "yes   yes   yes   yes   yes   yes   yes   yes   -     yes   yes",
+    "certificate pusher.invalid": "yes   yes   yes   yes   yes   yes   yes   yes   -     yes   yes",
 }  # fmt: skip
 
 
@@ -96,7 +101,9 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    """Ben is subscribed to the orders, and has got a login code. Somebody has got a reply."""
+    """Ben is subscribed to the orders, and has got a login code. Somebody has got a reply. Anna and Ben are in a
+    room that they only read.
+    """
     site = Site(tmp_path_factory.mktemp("access"), free_port(nodes=2))
     site.run("init", "--hosts", "127.0.0.1", "--edges", "127.0.0.2", "--port", str(site.port))
     settings = site.directory / "n1" / "node.toml"
@@ -106,6 +113,7 @@ def site(tmp_path_factory):
         site.run("cluster", "start")
         with site.connect("127.0.0.1", "admin") as admin:
             admin.publish(REPLY, "an answer")
+            admin.rooms.add("news", ["anna", "ben"])
             admin.notify("ben", f"Your code is {CODE}")
             until(lambda: admin.push.inbox("ben"))
         stream.request("GET", "/v1/stream?filter=orders", headers={"Authorization": f"Bearer {site.token('ben')}"})
@@ -134,7 +142,9 @@ def with_token(site, host, options):
     return SimpleNamespace(
         publish=lambda: publish(token),
         read=lambda: get("/v1/messages?filter=orders"),
-        own_reply=lambda: "an answer" in get(f"/v1/messages?filter={REPLY}"),
+        own_reply=lambda: "an answer" in get(f"/v1/messages?filter={REPLY}&filter={SECRET}"),
+        others_reply=lambda: "an answer" in get(f"/v1/messages?filter={REPLY}"),
+        members=lambda: "ben" in get("/v1/rooms/news/members"),
         all_replies=lambda: REPLY in get(f"/v1/messages?filter={quote('_reply.>')}") + get("/v1/topics"),
         names=lambda: "ben" in site.request(host, token, "GET", "/v1/present?filter=orders", Accept=EVENTS),
         others_key=shares_key,
@@ -158,7 +168,9 @@ def with_certificate(site, client):
     return SimpleNamespace(
         publish=lambda: client.publish("orders", "an order"),
         read=lambda: client.history("orders") is not None,
-        own_reply=lambda: client.history(REPLY).messages,
+        own_reply=lambda: client.history([REPLY, SECRET]).messages,
+        others_reply=lambda: client.history(REPLY).messages,
+        members=lambda: "ben" in client.rooms.members("news"),
         all_replies=lambda: client.history("_reply.>").messages,
         names=sees_names,
         others_key=shares_key,

@@ -201,3 +201,25 @@ async def test_a_removal_from_before_the_last_addition_ends_no_subscription_at_a
         await write(at.cluster, [message("room.7b.new")])
         while not getattr(reply := (await anna.receive()).message, "messages", 0):
             assert not isinstance(reply, Error), reply
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("is_connected", [True, False])
+async def test_only_the_oldest_rooms_count_and_the_next_takes_a_free_place(autojump_clock, monkeypatch, is_connected):
+    monkeypatch.setattr(memberships, "ROOMS_OF_USER_MAX", 2)
+    async with school() as at:
+        if is_connected:
+            earlier = await at.connect()
+            await is_forbidden(earlier, subscribe("room.z.>"))  # her rooms are loaded, and follow the changes
+        for room in "zyba":
+            await at.add(room)
+        anna = await at.connect()
+        oldest = await (await at.connect()).subscribe("room.z.>")
+        assert "beyond the limit" in (await is_forbidden(anna, subscribe("room.b.>"))).message
+        assert "beyond the limit" not in (await is_forbidden(anna, publish(message("room.z.chat.anna")))).message
+        await at.remove("y", message("room.z.chat.ben"))
+        assert [arrived.topic for arrived in await oldest.messages(1)] == ["room.z.chat.ben"]
+        await (await at.connect()).subscribe("room.b.>")
+        assert "beyond the limit" in (await is_forbidden(anna, subscribe("room.a.>"))).message
+        await at.remove("a")
+        assert "beyond the limit" not in (await is_forbidden(anna, subscribe("room.a.>"))).message

@@ -13,6 +13,14 @@ let [token, asked] = ["", 0]
 const client = await connect(server, { token: () => (asked++, token) })
 
 const cases = {
+  async request() {
+    token = tokens.anna
+    const answer = client.request("plain.ask", "?")
+    const request = await next(backend.subscribe("plain.ask"))
+    await backend.reply(request, "!")
+    assert.equal((await answer).text, "!")
+    await assert.rejects(client.history(request.headers["response-topic"]), forbidden)
+  },
   async members() {
     token = tokens.anna
     const room = "🙂.三:年"

@@ -74,6 +74,15 @@ def test_javascript(school, case):
             program.kill()
 
 
+def test_javascript_reads_its_replies_without_a_permission_for_them(school):
+    signed = json.dumps({"anna": school.token("anna")})
+    with start("rooms.mjs", "request", f"ws://{school.web}", school.server, signed) as program:
+        try:
+            assert program.communicate(timeout=60)[0] == "done\n"
+        finally:
+            program.kill()
+
+
 def test_a_transaction_changes_members(school):
     school.backend.publish("enrolled", "tina")
     with school.backend.work("school", "enrolled", start="first") as jobs:

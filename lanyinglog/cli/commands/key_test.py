@@ -15,11 +15,11 @@ import click
 from lanyinglog.access.certificates import MARK, RULE, is_rule, rights_under, rule_for, rule_for_anyone
 from lanyinglog.access.memberships import ListedRooms
 from lanyinglog.access.rights import ANYONE, Rights, Token
-from lanyinglog.cli.connect import Connect, with_connect
+from lanyinglog.cli.connect import Client, Connect, with_connect
 from lanyinglog.cli.options import Command
 from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadToken, ConfigError, Forbidden
-from lanyinglog.format.rooms import ROOMS_TABLE, check_user, removal
+from lanyinglog.format.rooms import ROOMS_TABLE, check_user, removal, role_in, user_prefix
 from lanyinglog.format.tables import check_table, encode_key
 from lanyinglog.format.topics import check_filter, check_published
 from lanyinglog.machine.tokens.key import Key
@@ -93,7 +93,7 @@ def may(name: str, does: str, what: str, user: str | None, connect: Connect, for
         rows = client.ask("keys")["rows"]
         rights = _rights({row["key"]: _key(row) for row in rows}, name, user)
         if rights.room_rights:
-            rights = replace(rights, rooms=ListedRooms(client.rooms.of(rights.user)))
+            rights = replace(rights, rooms=_rooms_of(client, rights.user))
     try:
         _CHECKS[does](rights, what)
         why = None
@@ -106,6 +106,12 @@ def may(name: str, does: str, what: str, user: str | None, connect: Connect, for
     else:
         output.print_json({"may": why is None, "why": why, "key": name} | allowed)
     return output.OK if why is None else output.FAILED
+
+
+def _rooms_of(client: Client, user: str) -> ListedRooms:
+    prefix = user_prefix(user)
+    oldest_first = sorted(client.table(ROOMS_TABLE).scan(prefix), key=lambda row: row.seq)
+    return ListedRooms({row.key.removeprefix(prefix): role_in(row.value) for row in oldest_first if row.key != prefix})
 
 
 def _explain_allowed(rights: Rights, does: str, what: str, allowed: Mapping[str, Any]) -> str:

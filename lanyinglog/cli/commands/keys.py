@@ -53,7 +53,9 @@ _narrowing = stacked(
 _permission_options = stacked(
     _narrowing,
     _filters_option(
-        "--presence", "presence", "Topics whose subscribers the user sees by name, or none; by default in rooms."
+        "--presence",
+        "presence",
+        "Topics whose subscribers the user sees by name, or none; by default in rooms, if users may write there.",
     ),
     click.option(
         "--change-rooms/--no-change-rooms",

@@ -1,7 +1,7 @@
 """``POST /v1/request/TOPIC``: publishes a request, and responds with its reply.
 
-The node's own client receives the reply, on a topic for this request alone. The caller learns that topic, and may then
-read it, so no other caller's reply may go there.
+The node's own client receives the reply, on a topic for this request alone. The caller learns that topic, and may read
+it at a node of the previous release, so no other caller's reply may go there.
 """
 
 from __future__ import annotations

@@ -38,10 +38,10 @@ def allowed_filter(name: str, rights: Rights) -> AllowedFilter:
     """
     found = log_filter(name)
     rights.check_subscribe([found.pattern])
-    patterns = tuple(pattern for pattern in found.patterns if pattern == found.pattern or rights.may_subscribe(pattern))
+    patterns = tuple(pattern for pattern in found.patterns if pattern == found.pattern or rights.may_see(pattern))
     if found.share is None:
         return AllowedFilter(patterns)
-    patterns = tuple(filter(rights.without_rooms.may_subscribe, patterns))
+    patterns = tuple(filter(rights.without_rooms.may_see, patterns))
     if found.pattern not in patterns:
         raise Forbidden(f"a shared subscription to {found.pattern!r} needs a right that does not depend on rooms")
     group = group_name(found.share, patterns, is_queue=name.startswith(QUEUE_PREFIX))
@@ -55,7 +55,7 @@ def _possible_filter(name: str, rights: Rights) -> AllowedFilter:
     """
     if rights.rooms is not None and (found := log_filter(name)).share is None:
         patterns = tuple(
-            pattern for pattern in found.patterns if rights.may_subscribe(pattern) or _is_of_room(pattern, rights)
+            pattern for pattern in found.patterns if rights.may_see(pattern) or _is_of_room(pattern, rights)
         )
         if found.pattern in patterns:
             return AllowedFilter(patterns)
@@ -173,7 +173,7 @@ class SubscriptionSet:
         if self._rights.rooms is None:
             return patterns
         if key not in self._in_rooms:
-            is_allowed = self._rights.may_subscribe
+            is_allowed = self._rights.may_see
             self._in_rooms[key] = tuple(filter(is_allowed, patterns)) if is_allowed(patterns[0]) else ()
         return self._in_rooms[key]
 

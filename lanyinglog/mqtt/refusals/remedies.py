@@ -77,7 +77,7 @@ def _granting(row: Mapping[str, Any], key: Key) -> str:
     rights = Rights.of(Token(name, user, 0, 0), key)
     missing = {kind: asked for kind, asked in needed.items() if not _allows(rights, kind, asked)}
     if is_reply(missing.get("subscribe", "")):
-        return "have the client subscribe to the exact topic of its replies, without + or #"
+        return f"have the client take its replies on a topic of its own, under a permission such as _reply.{USER}"
     if not missing:
         return f"{name} allows this by now. If it is refused again, give the client a token without narrower filters"
     if "groups" not in needed and any(_is_in_a_room(rights, kind, asked) for kind, asked in missing.items()):

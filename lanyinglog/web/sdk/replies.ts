@@ -1,13 +1,14 @@
 /** Request and reply, with the headers and rules of `client/request_reply.py`. */
 import type { Draft, Headers, Message, MessageOptions, Payload } from "./batch.js"
 import { checkHeaders, draftOf } from "./batch.js"
-import { lastOf } from "./codec.js"
+import { lastOf, toBytes } from "./codec.js"
 import { now } from "./network/connection.js"
 import { nextTurn } from "./network/backoff.js"
 import { HAS_BEGUN, awaitSeed } from "./network/discovery.js"
 import { CLOSED, LanyingError, badRequest, checkOptions, notSent, unavailable } from "./errors.js"
 import type { Logs } from "./logs.js"
 import { IS_MINI, randomBytes } from "./platform/platform.js"
+import { digest } from "./platform/sha256.js"
 import { whileWanted } from "./network/pool.js"
 import type { Ack } from "./producer/publisher.js"
 import { Subscription } from "./consumer/subscription.js"
@@ -45,11 +46,19 @@ export function replyDraft(request: Pick<Message, "headers">, payload: Payload, 
   })
 }
 
+const toHex = (bytes: Uint8Array) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")
+
+/** Returns a new reply topic, and the secret that lets this client read it. See `format/reply_topics.py`. */
+function newReplyFilters(): string[] {
+  const secret = `_reply.secret=${toHex(randomBytes(16))}`
+  return [`_reply.hash=${toHex(digest(toBytes(secret)).subarray(0, 16))}`, secret]
+}
+
 type Awaited = Map<string, (result: Message | LanyingError) => void>
 
 /** Sends a client's requests. The subscription of a reply topic stays open after its first request. */
 export class Requester {
-  private _own: string | undefined
+  private _own: string[] | undefined
   private readonly _topics = new Map<string, [opened: Promise<void>, awaited: Awaited]>()
 
   constructor(
@@ -61,14 +70,16 @@ export class Requester {
     if (this._logs.main._isClosed) throw await nextTurn().then(() => notSent(CLOSED))
     const deadline = now() + timeout
     if (IS_MINI) await awaitSeed(this._logs.main, timeout)
-    const { key, headers, replyTopic = (this._own ??= `_reply.${randomBytes(12).join("-")}`) } = options
+    const { key, headers } = options
+    const filters = options.replyTopic === undefined ? (this._own ??= newReplyFilters()) : [options.replyTopic]
+    const [replyTopic] = filters
     const isInTime = () => now() < deadline
     const id = Array.from(randomBytes(16), (byte) => (byte & 31).toString(32)).join("") // also valid base64
     const asking = { ...checkHeaders(headers), [RESPONSE_TOPIC]: replyTopic, [CORRELATION_DATA]: id }
     const draft = draftOf(topic, payload, { key, headers: asking })
     const failing = this._logs._failFast([draft])
     if (failing) return failing
-    const [opened, awaited] = this._topics.get(replyTopic) ?? this._listen(replyTopic)
+    const [opened, awaited] = this._topics.get(replyTopic) ?? this._listen(filters)
     await whileWanted(opened, isInTime).catch((error) => {
       throw error.code === "unavailable" ? notSent(this._logs.main.unavailable(timeout).message) : error
     })
@@ -86,11 +97,12 @@ export class Requester {
     }
   }
 
-  private _listen(topic: string): [Promise<void>, Awaited] {
+  private _listen(filters: string[]): [Promise<void>, Awaited] {
+    const [topic] = filters
     if (/[*>]/.test(topic) || this._topics.size >= REPLY_TOPICS_MAX)
       throw badRequest(`a client has up to ${REPLY_TOPICS_MAX} reply topics, without wildcards`)
     // It has no timeout, because each request has its own.
-    const replies = new Subscription(this._logs, topic, { start: "new" }, Infinity)
+    const replies = new Subscription(this._logs, filters, { start: "new" }, Infinity)
     const listening: [Promise<void>, Awaited] = [replies.ready(), new Map()]
     this._topics.set(topic, listening)
     void this._receive(topic, replies, ...listening)
