@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 35172dce86bcf4da */
+/* lanyinglog, Apache-2.0, sources 8ed701c6df43d8db */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
