@@ -83,7 +83,7 @@ class EdgeReporter:
         while True:
             report = None
             if trio.current_time() >= due_at:
-                report = self._report = await self._monitor.report() | {"presence": True}
+                report = self._report = await self._monitor.report()
                 due_at = trio.current_time() + (CHANGE_S if self._monitor.is_starting else REPORT_S)
             wait_ms = min(1 + int(1000 * max(0.0, due_at - trio.current_time())), int(1000 * REPORT_S))
             question = await self._exchange(link, wait_ms=wait_ms, report=report, answer=answer)

@@ -94,10 +94,7 @@ def test_status_and_the_dashboard_have_each_log_and_edge(site):
     until(lambda: overview() == ([("main", 1), ("quotes", 1)], 1))
 
 
-def test_clients_are_listed_and_present_once_wherever_they_connect(site):
-    def present(topic):
-        return json.loads(get(site.node.web, f"/v1/present?filter={topic}")).get("others")
-
+def test_clients_are_listed_once_wherever_they_connect(site):
     def listed():
         rows = lanyinglog(site.directory, "clients").rows
         return sorted((row["node"], row.get("log", "main")) for row in rows if row["filters"])
@@ -106,9 +103,8 @@ def test_clients_are_listed_and_present_once_wherever_they_connect(site):
         for server, topics in ((site.node, "quotes.eur"), (site.edge, ">")):
             client = stack.enter_context(sync.connect(str(server.client), timeout=WAIT_S))
             stack.enter_context(client.subscribe(topics, start="new"))
-        until(lambda: (present("quotes.eur"), present("orders.1")) == (2, 1))
         until(lambda: listed() == [("e1", "main"), ("e1", "quotes"), ("n1", "quotes")])
-    until(lambda: present("quotes.eur") == 0)
+    until(lambda: listed() == [])
 
 
 def test_the_metrics_ports_cover_the_logs_and_have_what_the_manual_says(site):

@@ -187,7 +187,6 @@ def service_frames(node: str, edge: str) -> Facts:
         operations: Mapping[str, Mapping[str, Any]] = {
             "edges": {},
             "edge_clients": {},
-            "present": {"filters": ["wire"], "log": "main", "at_edges": False},
             "log_create": {"name": "wire", "filters": ["wire.*"], "parts": 2, "age_s": 60, "dry_run": True},
             "log_nodes": {"name": "quotes", "add": "n9"},
             "log_remove": {"name": "nothing"},

@@ -57,7 +57,7 @@ async def all_pages(ask, key):
 
 
 async def test_each_client_of_each_process_is_listed_once_and_a_dead_process_is_named(nursery, autojump_clock):
-    edges, users = EdgeRegistry(lambda: 0, ClientRegistry()), [f"u{number}" for number in range(400)]
+    edges, users = EdgeRegistry(lambda: 0), [f"u{number}" for number in range(400)]
     greedy = process(10, ["greedy"], tuple(f"{number:0255}" for number in range(1_000)))
     await connect(nursery, edges, "e/1", process(1, users[:300]), DEAD, process(3, []), greedy)
     await connect(nursery, edges, "e/2", process(1, users[300:]), process(2, []))
@@ -65,11 +65,3 @@ async def test_each_client_of_each_process_is_listed_once_and_a_dead_process_is_
     assert [row["user"] for row in rows] == [*users[:300], "greedy", *users[300:]]
     assert [row["place"] for row in rows] == sorted(row["place"] for row in rows), "clients rely on that"
     assert silent == {"e": "process 2: it is restarting after signal 9"}
-
-
-async def test_a_crowd_on_one_topic_is_counted_across_processes_edges_and_pages(nursery, autojump_clock):
-    edges, users = EdgeRegistry(lambda: 0, ClientRegistry()), [f"{number:0200}" for number in range(500)]
-    await connect(nursery, edges, "e/1", process(1, users), DEAD, process(3, ["", *users[::2]]))
-    await connect(nursery, edges, "e/2", process(1, ["", ""]), process(2, ["elsewhere"], ("news",)))
-    rows, _ = await all_pages(lambda after: edges.present(["chat"], "main", True, after), 0)
-    assert rows == [["0 ", 3], *([f"0 {user}", 2 - number % 2] for number, user in enumerate(users))]

@@ -322,6 +322,12 @@ def test_presence_has_the_users_of_all_protocols_and_processes(site):
         connection.request("GET", path, headers=headers)
         return stack.enter_context(connection.getresponse())
 
+    def listed_at(server):
+        with closing(HTTPConnection(*server.web, timeout=WAIT_S)) as connection:
+            headers = {"Authorization": f"Bearer {site.token('anna', key='hall')}"}
+            connection.request("GET", "/v1/present?filter=hall.7b.chat", headers=headers)
+            return json.load(connection.getresponse())["users"]
+
     async def join_over_mqtt():
         async with AsyncExitStack() as streams:
             for user, pattern in (("worker", "$share/hall/hall/7b/chat"), ("mia", "hall/7b/#")):
@@ -332,7 +338,8 @@ def test_presence_has_the_users_of_all_protocols_and_processes(site):
 
     with site.connect(site.node) as admin, site.connect(site.e2) as client, ExitStack() as stack:
         admin.ask("key_set", key="class", public=site.public, subscribe=["hall.>", "class.{room}.>"], groups=["hall"])
-        _processes(site, site.token("anna", key="class"))  # all have the key now
+        admin.ask("key_set", key="hall", public=site.public, subscribe=["hall.>"], presence=["hall.>"])
+        _processes(site, site.token("anna", key="hall"))  # all have the keys now
         changes = stack.enter_context(client.presence("hall.7b.chat"))
         assert changes.users == set()
         stack.enter_context(site.client(site.node, site.token("anna", key="class"))).send(subscribe("hall.7b.>"))
@@ -343,6 +350,8 @@ def test_presence_has_the_users_of_all_protocols_and_processes(site):
         trio.run(join_over_mqtt)
         printed = run("presence", "hall.7b.chat", "--count=2", f"--server={site.e1.client}").rows
         assert len({row["user"] for row in printed} & {"anna", "ben", "mia"}) == 2
+        for server in (site.node, site.e1):  # ben reads server-sent events
+            assert {"anna", "ben"} <= set(listed_at(server))
 
         assert stream(site.e1, "/v1/present?filter=class.7b.chat", "ben").status == 403
         admin.rooms.add("7b", "ben")

@@ -51,7 +51,7 @@ from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.session import registry
-from lanyinglog.session.registry import ClientInfo, ClientRegistry
+from lanyinglog.session.registry import ClientInfo
 
 pytestmark = pytest.mark.trio
 UPGRADE = ("Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {'A' * 22}==")
@@ -1170,38 +1170,6 @@ async def test_a_node_that_was_away_takes_no_old_message_for_a_new_one() -> None
             status, document = await asked(address, request(f"GET /v1/{path}"))
             assert (status, document["error"]) == (503, "busy")
         assert (await asked(address, request("GET /v1/messages")))[0] == 200
-
-
-async def test_it_says_who_reads_a_topic() -> None:
-    service = MemoryLogService()
-    async with served(service) as address, lanyinglog.connect(service.client) as client:
-        for filter, others in (("chat.*", 1), ("chat.salt", 0), ("chat.tea", 1)):
-            async with client.subscribe(filter, start="new"):
-                seen = await asked(address, request("GET /v1/present?filter=chat.tea"))
-            assert seen == (200, {"users": [], "others": others})
-
-
-async def test_a_crowd_that_asks_who_is_there_shares_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each request asked every node for all of its clients. A page with 1,000 visitors was too much for a cluster."""
-    present, operations_asked = ClientRegistry.present, list[object]()
-
-    async def counted(*arguments: Any) -> Any:
-        operations_asked.append(arguments)
-        return await present(*arguments)
-
-    monkeypatch.setattr(ClientRegistry, "present", counted)
-    async with served(MemoryLogService()) as address, trio.open_nursery() as nursery:
-        for room in range(20):
-            nursery.start_soon(asked, address, request(f"GET /v1/present?filter=chat.{room}"))
-    assert 1 <= len(operations_asked) <= 3
-
-
-async def test_somebody_who_reads_many_topics_is_present_in_all_of_them() -> None:
-    service, rooms = MemoryLogService(), [f"chat.{room}" for room in range(50)]
-    async with served(service) as address, lanyinglog.connect(service.client) as client:
-        async with client.subscribe(rooms, start="new"):
-            seen = await asked(address, request("GET /v1/present?filter=chat.49"))
-        assert seen == (200, {"users": [], "others": 1})
 
 
 async def test_a_long_answer_reaches_a_client_that_takes_it_slowly(mock_clock: trio.testing.MockClock) -> None:

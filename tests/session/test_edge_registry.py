@@ -7,13 +7,12 @@ from support.edge_reports import report
 from lanyinglog.errors import BadRequest, Busy
 from lanyinglog.session.edges import registry as edge_registry
 from lanyinglog.session.edges.registry import REMEMBERED_S, SILENT_S, EdgeRegistry
-from lanyinglog.session.registry import ClientRegistry
 
 pytestmark = pytest.mark.trio
 
 
 def registry(last_seq=lambda: 0):
-    return EdgeRegistry(last_seq, ClientRegistry())
+    return EdgeRegistry(last_seq)
 
 
 def states(edges):
@@ -50,7 +49,7 @@ async def test_lag_is_late_only_if_a_message_stays_missing(autojump_clock):
     assert seen == [(100, 0), (100, 0), (1_050, 2), (2_040, 4), (0, 0)]
 
 
-async def test_a_frozen_edge_is_left_out_of_presence_and_named_in_the_list_of_clients(autojump_clock):
+async def test_a_frozen_edge_is_named_in_the_list_of_clients(autojump_clock):
     edges = registry()
 
     async def answer_all():
@@ -58,15 +57,13 @@ async def test_a_frozen_edge_is_left_out_of_presence_and_named_in_the_list_of_cl
         while True:
             question, answer = reply["question"], None
             if question is not None:
-                rows = [["0 anna", 2]] if question["name"] == "present" else [{"place": "1"}]
-                answer = {"number": question["number"], "rows": rows, "more": False}
+                answer = {"number": question["number"], "rows": [{"place": "1"}], "more": False}
             reply = await edges.edge_report("e2/b", 2_000, report(edge="e2"), answer)
 
     await edges.edge_report("e1/a", 0, report())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(answer_all)
         await trio.testing.wait_all_tasks_blocked()
-        assert await edges.present(["chat"], "main", True) == {"rows": [["0 anna", 2]], "more": False}
         assert await edges.edge_clients() == {
             "rows": [{"edge": "e2", "place": "e2/b 1"}],
             "more": False,

@@ -21,7 +21,8 @@ import trio
 from lanyinglog.access.rights import Rights
 from lanyinglog.access.room_guard import RoomGuard
 from lanyinglog.errors import BadRequest, Busy, LanyingError
-from lanyinglog.wire.presence import GRACE_S, NAMES_MAX, PresenceRow, PresenceStep, PresenceUpdate, take_rows
+from lanyinglog.net.loop_budget import yield_if_spent
+from lanyinglog.wire.presence import GRACE_S, NAMES_MAX, ROWS_MAX, PresenceRow, PresenceStep, PresenceUpdate, take_rows
 
 TOPICS_MAX = 100_000
 """That the clients of one process watch."""
@@ -99,6 +100,16 @@ class ServedWatch:
             if (published := self._visible()) is not None and published != self._seen:
                 return self._update_to(published)
             await self._woken.park()
+
+    async def whole_list(self) -> tuple[list[str], int]:
+        """Waits for the first update, and returns the names that the client may see, and the number of other users.
+
+        Unlike an update, it has names also above `NAMES_MAX`. Raises what `next` raises.
+        """
+        await self.next(yield_if_spent)
+        if self._rights.may_see_names(self._list.topic):
+            return sorted(self._list.users), 0
+        return [], len(self._list.users)
 
     def _visible(self) -> _Published | None:
         """Returns the topic's published list, without the names unless the client may see them. The right to names is
@@ -184,10 +195,7 @@ class PresenceLists:
             if step == PresenceStep.BEGIN:
                 self._begin(users)
             elif step == PresenceStep.JOIN:
-                self._leaving.pop((users, user), None)
-                if user not in users.users:
-                    users.users.add(user)
-                    self._change(users)
+                self._join(users, user)
             elif step == PresenceStep.LEAVE:
                 self._leave_later(users, user)
 
@@ -199,6 +207,16 @@ class PresenceLists:
             self._leave_later(users, user)
         if not users.is_settled:
             self._leave_later(users, None)
+
+    def _join(self, users: _UserList, user: str) -> None:
+        self._leaving.pop((users, user), None)
+        if user in users.users:
+            return
+        users.users.add(user)
+        self._change(users)
+        if users.published is None and len(users.users) % ROWS_MAX == 0:
+            # A crowd takes many frames, and the first update would have only a part of it.
+            users.due_at = self._now + FIRST_UPDATE_S
 
     def _change(self, users: _UserList) -> None:
         if users.has_begun:  # otherwise the row was meant for an earlier list of this topic
