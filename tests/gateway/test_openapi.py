@@ -93,6 +93,7 @@ async def test_each_request_is_answered_as_described(path: str, method: str, ope
     service = MemoryLogService()
     service.led = MemoryLease()
     async with served(service) as address:
+        service.leader_client = service.client  # presence needs the leader's relay
         for _ in range(2):
             await asked(address, request("POST /v1/topics/a", b"x"))
         await asked(address, request("PUT /v1/tables/t/42", b"x"))

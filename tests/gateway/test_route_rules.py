@@ -67,6 +67,7 @@ async def _is_admitted(port, route, header):
 async def test_a_caller_is_admitted_where_the_rule_says_so(caller):
     header = bearer("anna", caller) if caller in TOKENS else STRANGERS.get(caller, STRANGERS["no token"])
     async with push_port(is_open=caller == OPEN) as port:
+        port.service.leader_client = port.service.client  # presence needs the leader's relay
         for name, rights in MORE_KEYS.items():
             await port.service.commit(KIND_ACCESS, encode_access("set", name, {"public": PUBLIC, **rights}))
         await port.service.commit(KIND_GROUP, encode_change("create", "g", {"filters": ["a"]}, 1))

@@ -62,6 +62,7 @@ async def test_a_pasted_topic_token_is_refused_with_a_spelling_that_works(user: 
         for path in ("/v1/messages", "/v1/latest"):
             _, page = await _corrected(address, f"GET {path}?filter={{}}", everything, b"", own)
             assert [one["topic"] for one in page["messages"]] == [topic]
+        service.leader_client = service.client  # presence needs the leader's relay
         assert (await _corrected(address, "GET /v1/present?filter={}", topic, b"", own))[0] == 200
         assert (await asked(address, request(f"GET /v1/stream?filter={everything}", b"", own)))[0] == 400
         assert (await asked(address, request(f"GET /v1/topics?after={quote(topic)}")))[1]["rows"] == []
