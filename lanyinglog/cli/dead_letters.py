@@ -78,15 +78,14 @@ class PendingLetters:
             except Trimmed:
                 start = max(start + 1, self._log.log_info()["first_seq"])
 
-    def change(self, action: Action, seqs: list[int]) -> int:
+    def change(self, action: Action, seqs: list[int]) -> tuple[int, int]:
         """Redrives or drops the dead letters with ``seqs``, which ascend and are at most `SEQS_AT_ONCE_MAX`. Returns
-        for how many a redrive had no room.
+        how many the leader has changed, and for how many a redrive had no room.
         """
-        if len(seqs) > 1:  # a single one may use the ranges that a selection leaves in reserve
-            return int(self._log.ask(f"letters_{action}_seqs", group=self._name, seqs=seqs)["left"])
-        for start, stop in RangeSet.of_numbers(seqs):
-            row = self._log.ask(f"letters_{action}", group=self._name, first=start, last=stop - 1)
-            refused = self._seqs_of(row).within(start, stop)
-            if refused:
-                return len(seqs) - seqs.index(refused[0][0])
-        return 0
+        if len(seqs) > 1:
+            reply = self._log.ask(f"letters_{action}_seqs", group=self._name, seqs=seqs)
+            left = reply["left"]
+        else:  # a single one may use the ranges that a selection leaves in reserve
+            reply = self._log.ask(f"letters_{action}", group=self._name, first=seqs[0], last=seqs[0])
+            left = int(seqs[0] in self._seqs_of(reply))
+        return reply.get("done", len(seqs) - left), left

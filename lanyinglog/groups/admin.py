@@ -274,12 +274,29 @@ class GroupAdmin:
         """Redelivers dead letters, to their own group only."""
         start = max(first or 0, self._reader.first_seq)  # those that retention has removed would take the others' room
         stop = SEQ_MAX if last is None else max(start, last + 1)
-        return await self._change("redrive", group, start, stop)
+        return await self._change_letters("redrive", group, start, stop)
 
     async def letters_drop(self, group: str, first: int | None = None, last: int | None = None) -> dict[str, Any]:
         """Marks dead letters as resolved without redelivering them."""
         stop = SEQ_MAX if last is None else last + 1
-        return await self._change("drop", group, first or 0, stop)
+        return await self._change_letters("drop", group, first or 0, stop)
+
+    async def _change_letters(self, verb: str, group: str, start: int, stop: int) -> dict[str, Any]:
+        """Redrives or drops a range of dead letters. Returns the group's status, with how many of them are ``done``,
+        and how many are ``left`` pending.
+        """
+        async with self._coordinator.changing_letters:
+            await self._coordinator.term()
+            # A dead letter that arrives during the commit would be changed without being counted.
+            stop = max(start, min(stop, self._reader.last_seq + 1))
+            counted = max(start, self._reader.first_seq), stop
+            before = self._count_letters(group, *counted)
+            status = await self._change(verb, group, start, stop)
+            left = self._count_letters(group, *counted)
+        return {**status, "done": before - left, "left": left}
+
+    def _count_letters(self, group: str, start: int, stop: int) -> int:
+        return RangeSet(self._known(group).letters.within(start, stop)).count
 
     async def _change(self, verb: str, group: str, *values: Any) -> dict[str, Any]:
         term = await self._coordinator.term()

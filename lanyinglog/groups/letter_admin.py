@@ -81,7 +81,6 @@ class LetterAdmin:
         self._reader, self._proposer = service.reader, service.proposer
         self._coordinator = coordinator
         self._searching = trio.Lock()  # so that many searches take no more memory and threads than one
-        self._changing = trio.Lock()  # two selections could each fit `SPLIT_RANGES_MAX`, and not together
 
     async def letters_pending(self, group: str) -> dict[str, Any]:
         """The seqs of all pending dead letters, of which a group keeps `LETTERS_MAX` ranges."""
@@ -179,11 +178,12 @@ class LetterAdmin:
             through = search.through
 
     async def _change(self, verb: str, name: str, seqs: Sequence[int]) -> dict[str, Any]:
-        """Redrives or drops (``verb``) the pending dead letters among ``seqs``, and returns how many are ``left``.
+        """Redrives or drops (``verb``) the pending dead letters among ``seqs``.
 
-        It commits a command for each range. If they would split too many ranges, it commits none: `BadRequest`.
+        Returns how many are ``done``, and how many are ``left`` pending. It commits a command for each range. If they
+        would split too many ranges, it commits none: `BadRequest`.
         """
-        async with self._changing:
+        async with self._coordinator.changing_letters:
             term = await self._coordinator.term()
             await term.budget.spend(4 * len(seqs))
             group = self._known(name)
@@ -196,9 +196,10 @@ class LetterAdmin:
             tickets = [self._proposer.command(KIND_GROUP, encode_change(verb, name, *span)) for span in ranges]
             for ticket in tickets:
                 await ticket.wait()
+            pending = self._known(name).letters
+            left = sum(seq in pending for seq in selected)
         self._notify(term, name)
-        pending = self._known(name).letters
-        return {"left": sum(seq in pending for seq in selected)}
+        return {"done": len(selected) - left, "left": left}
 
     def _notify(self, term: CoordinatorTerm, name: str) -> None:
         active = term.active(name)

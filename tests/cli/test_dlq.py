@@ -94,6 +94,19 @@ def test_a_selector_that_is_empty_repeated_or_unmatched_acts_on_none(dlq) -> Non
     assert len(dlq("list")) == 12
 
 
+def test_a_dead_letter_that_a_colleague_takes_first_is_not_counted(cluster, group, dlq, monkeypatch, capsys) -> None:
+    seqs, real_ask = [row["seq"] for row in dlq("list")], sync.Client.ask
+
+    def ask(client, verb, **arguments):
+        if verb == "letters_redrive_seqs":
+            real_ask(client, "letters_drop_seqs", group=group, seqs=seqs[:1])
+        return real_ask(client, verb, **arguments)
+
+    monkeypatch.setattr(sync.Client, "ask", ask)
+    assert program.run(["dlq", "redrive", "--reason=vat", "--server", cluster.server, group]) == 0
+    assert "3 of the 4 selected were redriven" in capsys.readouterr().err
+
+
 def test_pages_go_beyond_the_seqs_of_group_info(dlq, monkeypatch) -> None:
     everything, real_ask = dlq("list"), sync.Client.ask
 

@@ -3,6 +3,7 @@
 from contextlib import asynccontextmanager
 
 import pytest
+import trio
 from session.harness import fill, open_sessions
 from support.memory_service import MemoryLease, MemoryLogService
 from support.session.tokens import client_with_token
@@ -11,6 +12,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.batch import encode_batch, encode_in_parts
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups import letter_admin
+from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import encode_change
 from lanyinglog.wire.requests import OperationRequest
@@ -73,8 +75,23 @@ async def test_an_empty_list_changes_nothing():
 async def test_a_redrive_says_for_how_many_it_had_no_room(monkeypatch):
     monkeypatch.setattr(letter_admin, "FAILED_MAX", 3)
     async with leading() as (_, admin, group):
-        assert await admin.letters_redrive_seqs("g", [9, 2, 2, 3, 7, 99]) == {"left": 1}
+        assert await admin.letters_redrive_seqs("g", [9, 2, 2, 3, 7, 99]) == {"done": 3, "left": 1}
         assert list(group.failed) == [2, 3, 7]
+
+
+async def test_a_dead_letter_counts_for_only_one_of_several_changes_at_once():
+    async with leading() as (service, admin, _):
+        done = []
+
+        async def change(operation, *arguments):
+            done.append((await operation("g", *arguments))["done"])
+
+        whole_groups = GroupAdmin(service, admin._coordinator)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(change, whole_groups.letters_drop, 1, 6)
+            nursery.start_soon(change, admin.letters_redrive_seqs, [5, 6, 7])
+            nursery.start_soon(change, whole_groups.letters_redrive)
+        assert sum(done) == 10
 
 
 async def test_a_selection_leaves_room_in_the_list_for_new_dead_letters(monkeypatch):

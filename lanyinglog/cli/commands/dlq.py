@@ -37,6 +37,7 @@ _SHOWN = 60
 """How much of a payload is listed without ``--full``: bytes in JSON, and columns in a table."""
 _PAYLOAD_BYTES_DECODED = 4 * (_SHOWN + 1)  # more characters than are shown, so that a longer payload gets its mark
 _REASON_WIDTH_MIN = 30
+_NOT_PENDING = "the others were no longer pending"
 _DONE = {"redrive": "redriven", "drop": "dropped"}
 
 
@@ -276,31 +277,35 @@ def _change_selection(
     selected = pending.among(seqs)
     if wanted.has_conditions:
         selected = [letter.seq for letter in pending.matching(wanted, seqs)]
-    done = _change_in_parts(action, pending, selected, form)
+    done, left = _change_in_parts(action, pending, selected, form)
     print_group({**client.ask("group_info", group=name), "selected": len(selected)}, form)
     if not selected:
         output.warn(f"no dead letter of {name} matches, so none was {_DONE[action]}", form=form)
+    elif left:
+        _warn_of_no_room(f"{left:,} of the {len(selected):,} selected", form)
     elif done < len(selected):
-        _warn_of_no_room(f"{len(selected) - done:,} of the {len(selected):,} selected", form)
+        output.warn(f"{done:,} of the {len(selected):,} selected were {_DONE[action]}: {_NOT_PENDING}", form=form)
     elif output.is_table(form):
         output.note(f"{counted(done, 'dead letter')} {_DONE[action]}")
 
 
-def _change_in_parts(action: Action, pending: PendingLetters, selected: list[int], form: str) -> int:
-    """Redrives or drops the ``selected`` dead letters in parts, and returns how many it has acted on. That is all,
-    unless a redrive ran out of room.
+def _change_in_parts(action: Action, pending: PendingLetters, selected: list[int], form: str) -> tuple[int, int]:
+    """Redrives or drops the ``selected`` dead letters in parts. Returns how many the leader has changed, and how many
+    are left because a redrive ran out of room.
     """
-    for done in range(0, len(selected), SEQS_AT_ONCE_MAX):
-        part = selected[done : done + SEQS_AT_ONCE_MAX]
+    done = 0
+    for start in range(0, len(selected), SEQS_AT_ONCE_MAX):
+        stop = start + SEQS_AT_ONCE_MAX
         try:
-            left = pending.change(action, part)
+            changed, left = pending.change(action, selected[start:stop])
         except LanyingError:
             if done:
                 output.warn(f"at least {done:,} of the {len(selected):,} selected were {_DONE[action]}", form=form)
             raise
+        done += changed
         if left:
-            return done + len(part) - left
-    return len(selected)
+            return done, left + len(selected[stop:])
+    return done, 0
 
 
 def _warn_of_no_room(how_many: str, form: str) -> None:
