@@ -85,9 +85,10 @@ async def test_a_broadcast_gives_each_user_their_own_language_and_count(mock):
             "bob": ("5% off", 3),
             "carl": ("5% off", 1),
         }
-        assert (await client.broadcasts.info(id)).variants[0].title == "template sale"
 
         await client.templates.remove("sale")
+        [variant] = (await client.broadcasts.info(id)).variants
+        assert (variant.title, variant.template, "优惠 5%" in variant.titles.values()) == ("5% off", "sale", True)
         await port.ok("PUT preferences", {"language": "zh"}, bearer("bob"))
         assert await client.push.prefer("bob", wait=WAIT_S)
         inbox = (await port.ok("GET inbox", None, bearer("bob")))["notifications"]

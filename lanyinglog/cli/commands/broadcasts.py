@@ -135,7 +135,10 @@ def _lines(info: BroadcastInfo, overall: LiftReport) -> Iterator[tuple[str, str]
     if info.skipped_by:
         yield "skipped", ", ".join(f"{count:,} {code}" for code, count in info.skipped_by.items())
     if info.waiting:
-        yield "waiting", f"{info.waiting:,}, for the end of quiet hours, for a provider or for a retry"
+        causes = "for the end of quiet hours, for a provider or for a retry"
+        if info.state is not BroadcastState.DONE:
+            causes = f"to be processed, {causes}"
+        yield "waiting", f"{info.waiting:,}, {causes}"
     yield "users", f"{info.delivered:,} delivered, {info.opened:,} opened"
     if len(info.variants) == 1:
         yield "title", info.variants[0].title
@@ -156,7 +159,7 @@ def _content_lines(content: Notification) -> Iterator[tuple[str, str]]:
     stays on one.
     """
     for name, value in content.to_json().items():
-        if name not in ("title", "template", "silent", "category"):
+        if name not in ("title", "silent", "category"):
             yield name, json.dumps(value, ensure_ascii=False)
 
 

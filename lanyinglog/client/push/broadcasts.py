@@ -31,6 +31,7 @@ from lanyinglog.push.broadcasts.broadcast import (
     broadcaster_message,
     pause_key,
     setup_keys,
+    texts_key,
 )
 from lanyinglog.push.broadcasts.progress import Comparison
 from lanyinglog.push.broadcasts.report import (
@@ -42,6 +43,7 @@ from lanyinglog.push.broadcasts.report import (
     with_counts,
 )
 from lanyinglog.push.broadcasts.steps import BroadcastRun
+from lanyinglog.push.broadcasts.texts import BroadcastTexts, render_texts, template_keys
 from lanyinglog.push.names import (
     INBOX_TABLE,
     SETUP_TABLE,
@@ -150,7 +152,10 @@ class Broadcasts:
 
     async def info(self, id: str) -> BroadcastInfo:
         """The progress and results of a broadcast."""
-        return BroadcastInfo.of(await self._run(id))
+        found = await self._infos([check_id(id)], linearizable=True)
+        if not found:
+            raise UnknownBroadcast(f"there is no broadcast {id}")
+        return found[0]
 
     async def list(self, *, limit: int = 100) -> Sequence[BroadcastInfo]:
         """The last ``limit`` broadcasts, at most 1,000, with the newest first."""
@@ -158,8 +163,23 @@ class Broadcasts:
             raise BadRequest(f"limit must be 1 to {LISTED_MAX}, not {limit!r:.99}")
         setup, prefix = self._client.table(SETUP_TABLE), broadcast_key("")
         ids = deque([row.key.removeprefix(prefix) async for row in paged_scan(setup, prefix, linearizable=True)], limit)
-        rows = await paged_get(setup, [key for id in ids for key in setup_keys(id)], linearizable=False)
-        return [BroadcastInfo.of(run) for id in reversed(ids) if (run := BroadcastRun.of(id, rows))]
+        return await self._infos([*reversed(ids)], linearizable=False)
+
+    async def _infos(self, ids: Sequence[str], *, linearizable: bool) -> Sequence[BroadcastInfo]:
+        """Reads the reports of those of ``ids`` that are broadcasts."""
+        setup = self._client.table(SETUP_TABLE)
+        rows = await paged_get(setup, [key for id in ids for key in setup_keys(id)], linearizable=linearizable)
+        runs = [run for id in ids if (run := BroadcastRun.of(id, rows))]
+        coming = [variant for run in runs if not run.has_begun for variant in run.broadcast.variants]
+        templates = await paged_get(setup, template_keys(coming), linearizable=False)
+        infos = []
+        for run in runs:
+            if run.has_begun:
+                texts = decode_row(rows.get(texts_key(run.id)), BroadcastTexts)
+            else:
+                texts = render_texts(run.broadcast.variants, templates)
+            infos.append(BroadcastInfo.of(run, texts))
+        return infos
 
     async def lift(self) -> LiftReport:
         """The lift over all broadcasts so far that had variants or ``best_time``, summed by user."""

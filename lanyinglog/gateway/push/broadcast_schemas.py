@@ -32,6 +32,7 @@ _LIFT = object_of(
         **dict.fromkeys(("users", "opened", "held_out_users", "held_out_opened"), COUNT),
     }
 )
+_TITLES = {"type": "object", "additionalProperties": TEXT}
 _VARIANT_COUNTS = dict.fromkeys(("users", "opened", "trial_users", "trial_opened"), COUNT)
 _BROADCAST = object_of(
     {
@@ -45,12 +46,13 @@ _BROADCAST = object_of(
         **dict.fromkeys(("waits_until", "finished", "at"), or_null(SECONDS)),
         **dict.fromkeys(("members", "best"), or_null(COUNT)),
         **dict.fromkeys(("selected", "released", "sent", "failed", "skipped", "expired", "delivered", "opened"), COUNT),
-        "variants": array_of(object_of({"title": TEXT, **_VARIANT_COUNTS})),
+        "variants": array_of(object_of({"title": TEXT, **_VARIANT_COUNTS}, template=or_null(TEXT), titles=_TITLES)),
         "lift": or_null(_LIFT),
     },
     waiting=COUNT,
     skipped_by={"type": "object", "additionalProperties": COUNT},
     content=array_of(object_of({}, **_FIELDS, ttl=SECONDS)),
+    texts=array_of({"type": "object", "additionalProperties": object_of({}, **_FIELDS)}),
 )
 
 SCHEMAS: Mapping[str, Any] = {

@@ -170,7 +170,8 @@ async def _broadcast(request: Request) -> Response:
         request.rights.check_campaigns()
     except Forbidden:
         return as_json(found.to_json())
-    return as_json(found.to_json() | {"content": [variant.to_json() for variant in found.content]})
+    content = [variant.to_json() for variant in found.content]
+    return as_json(found.to_json() | {"content": content, "texts": found.texts})
 
 
 async def _lift(request: Request) -> Response:

@@ -197,6 +197,10 @@ def progress_key(id: str) -> str:
     return f"progress.{id}"
 
 
+def texts_key(id: str) -> str:
+    return f"texts.{id}"
+
+
 def pause_key(id: str) -> str:
     """Returns the key of the setup table's row that pauses the broadcast ``id``. While that row exists, the broadcaster
     releases no wave of it.
@@ -206,4 +210,4 @@ def pause_key(id: str) -> str:
 
 def setup_keys(id: str) -> list[str]:
     """The keys of all rows that a broadcast may have in the setup table."""
-    return [broadcast_key(id), progress_key(id), pause_key(id), cancel_key(id)]
+    return [broadcast_key(id), progress_key(id), texts_key(id), pause_key(id), cancel_key(id)]

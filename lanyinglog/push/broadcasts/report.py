@@ -16,6 +16,7 @@ from lanyinglog.push.broadcasts.learning.experiment import is_held_out
 from lanyinglog.push.broadcasts.learning.lift import Lift
 from lanyinglog.push.broadcasts.progress import BroadcastProgress, Comparison, VariantCounts
 from lanyinglog.push.broadcasts.steps import BroadcastRun
+from lanyinglog.push.broadcasts.texts import BroadcastTexts, Languages
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.explanations import QUEUED
 from lanyinglog.push.notifications.history import Step
@@ -72,6 +73,8 @@ class LiftReport:
 class VariantReport:
     """The counts of users and opens of one variant. Only the trial's counts compare variants fairly, since the best one
     is also sent later.
+
+    A variant from a ``template`` has ``titles`` by language, and its ``title`` is that of the default language.
     """
 
     title: str
@@ -79,6 +82,8 @@ class VariantReport:
     opened: int
     trial_users: int
     trial_opened: int
+    template: str | None = None
+    titles: dict[str, str] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,14 +145,21 @@ class BroadcastInfo:
     """
     skipped_by: dict[str, int] = field(default_factory=dict, hash=False)
     """The number of ``skipped`` receipts, by the code of the reason."""
+    texts: tuple[Languages, ...] = field(default=(), repr=False, compare=False)
+    """The ``title``, ``body`` and ``actions`` that each variant takes from its template, by language.
+
+    They are those of the moment at which the broadcast began, and until then those of the current template.
+    """
 
     @classmethod
-    def of(cls, run: BroadcastRun) -> BroadcastInfo:
+    def of(cls, run: BroadcastRun, texts: BroadcastTexts | None = None) -> BroadcastInfo:
         broadcast, progress, state = run.broadcast, run.progress, state_of(run)
         receipts = {status.value: progress.receipts.get(status, 0) for status in ReceiptStatus}
         counts = progress.variants if broadcast.has_trial else [VariantCounts(progress.released, receipts["opened"])]
         # With best hours the two groups are woken at different times, so a part of one is not like a part of the other.
         is_comparable = state is BroadcastState.DONE or not broadcast.best_time
+        if texts is None or len(texts.variants) != len(broadcast.variants):
+            texts = BroadcastTexts([{} for _ in broadcast.variants])
         return cls(
             id=run.id,
             audience=broadcast.audience,
@@ -163,8 +175,8 @@ class BroadcastInfo:
             released=progress.released,
             **receipts,
             variants=tuple(
-                VariantReport(_title_of(variant), **structs.asdict(its_counts))
-                for variant, its_counts in zip(broadcast.variants, counts, strict=True)
+                _report_of(variant, languages, its_counts)
+                for variant, languages, its_counts in zip(broadcast.variants, texts.variants, counts, strict=True)
             ),
             best=progress.best,
             lift=LiftReport.of(progress.comparison, is_comparable=is_comparable) if broadcast.is_experiment else None,
@@ -172,13 +184,14 @@ class BroadcastInfo:
             content=broadcast.variants,
             waiting=0 if run.is_cancelled else _waiting(progress),
             skipped_by=_skipped_by(progress),
+            texts=tuple(texts.variants),
         )
 
     def to_json(self) -> dict[str, Any]:
-        """Returns the fields as a dict for JSON, without ``content``."""
+        """Returns the fields as a dict for JSON, without ``content`` and ``texts``."""
         variants = [asdict(variant) for variant in self.variants]
-        fields = asdict(replace(self, content=()))
-        del fields["content"]  # it is large for a list, and not for everybody who may watch the counts
+        fields = asdict(replace(self, content=(), texts=()))
+        del fields["content"], fields["texts"]  # they are large, and not for everybody who may watch the counts
         return fields | {
             "state": self.state.value,
             "variants": variants,
@@ -269,6 +282,12 @@ def step_before_release(run: BroadcastRun, member: AudienceMember, category: Cat
     if is_surveyed and slot is not None and slot.after_trial and run.progress.best is None:
         return Step(now, HELD, "until the trial has chosen a variant")
     return Step(now, HELD, "until the broadcast reaches the user")
+
+
+def _report_of(variant: Notification, languages: Languages, counts: VariantCounts) -> VariantReport:
+    titles = {language: texts["title"] for language, texts in languages.items()}
+    title = next(iter(titles.values()), _title_of(variant))
+    return VariantReport(title, **structs.asdict(counts), template=variant.template, titles=titles)
 
 
 def _title_of(variant: Notification) -> str:

@@ -70,6 +70,10 @@ class BroadcastRun:
         return cls(id, broadcast, progress, pause_key(id) in setup, cancel_key(id) in setup)
 
     @property
+    def has_begun(self) -> bool:
+        return self.progress.step > 0 and not self.progress.is_scheduled
+
+    @property
     def expires_at(self) -> float:
         return created_at(self.id) + self.broadcast.ttl_s
 

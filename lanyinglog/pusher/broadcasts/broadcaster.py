@@ -28,15 +28,17 @@ from lanyinglog.push.broadcasts.broadcast import (
     WAVES_TABLE,
     Broadcast,
     setup_keys,
+    texts_key,
 )
 from lanyinglog.push.broadcasts.learning.top_share import MemberSample
 from lanyinglog.push.broadcasts.progress import QueuedCounts, Survey
 from lanyinglog.push.broadcasts.steps import BroadcastRun, OutcomeRows
+from lanyinglog.push.broadcasts.texts import render_texts, template_keys
 from lanyinglog.push.broadcasts.waves import Wave, wave_of, wave_prefix
-from lanyinglog.push.names import BROADCASTS_TOPIC, INBOX_TABLE, SETUP_TABLE, template_key
+from lanyinglog.push.names import BROADCASTS_TOPIC, INBOX_TABLE, SETUP_TABLE
 from lanyinglog.push.notifications.inbox import audience_inbox_key, entry_of
 from lanyinglog.push.notifications.receipts import ReceiptStatus
-from lanyinglog.push.notifications.templates import template_of
+from lanyinglog.push.notifications.templates import template_in
 from lanyinglog.push.rows import MALFORMED, convert, flaw_of, parse_object
 from lanyinglog.push.transaction import Changes
 from lanyinglog.pusher.broadcasts import tally
@@ -115,10 +117,12 @@ class Broadcaster:
 
     async def _start(self, run: BroadcastRun, changes: Changes) -> None:
         first, template = run.broadcast.variants[0], None
+        keys = template_keys(run.broadcast.variants)
+        setup = await paged_get(self._client.table(SETUP_TABLE), keys, linearizable=False)
+        if keys:
+            changes.put(SETUP_TABLE, texts_key(run.id), render_texts(run.broadcast.variants, setup))
         if first.template is not None:
-            template = template_of(
-                await self._client.table(SETUP_TABLE).get(template_key(first.template), linearizable=False)
-            )
+            template = template_in(setup, first.template)
         if first.collapse is not None and not first.silent:
             rows = paged_scan(
                 self._client.table(INBOX_TABLE), audience_inbox_key(run.broadcast.audience, ""), linearizable=False
