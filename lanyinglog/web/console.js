@@ -2,7 +2,7 @@
 // rights of each request. All external input becomes text, never markup.
 // Its address names a section, and may have the `search` of broadcasts, and the `user` and `notification` of a look-up.
 import { fill, go, hasToken, readAddress, replaceAddress, takeToken } from "./address.js"
-import { broadcastState, capOf, isTranslated, locale, reasonOf, stateName, t } from "./language.js"
+import { broadcastState, capOf, isTranslated, locale, reasonOf, stateName, t, variantTitle } from "./language.js"
 
 const TIMEOUT_MS = 40_000 // longer than the 30 s that a node waits for a leader, so that its own reason arrives
 const POLL_MS = 2000
@@ -88,8 +88,8 @@ try {
 } catch {}
 
 /**
- * Requests `v1/` + `path`, and returns the JSON reply. An error has `isUncertain` if the request may have had its
- * effect.
+ * Requests `v1/` + `path`, and returns the JSON reply. An error has the node's `code`, and `isUncertain` if the request
+ * may have had its effect.
  */
 async function request(path, body, more = {}) {
   const headers = { ...(storage.token && { authorization: `Bearer ${storage.token}` }), ...more }
@@ -103,7 +103,7 @@ async function request(path, body, more = {}) {
   }
   if (answer?.ok) return reply
   const cause = `${reply.detail ?? t`the reply has status ${answer.status}`}`.replace(/^./, (first) => first.toUpperCase())
-  const error = Object.assign(new Error(`${cause}.`), { isUncertain: reply.outcome !== "definite" })
+  const error = Object.assign(new Error(`${cause}.`), { code: reply.error, isUncertain: reply.outcome !== "definite" })
   if (answer?.status === 401 || answer?.status === 403) lock(error)
   throw error
 }
@@ -375,8 +375,11 @@ async function showTest() {
   say($("about-test"), [t`Test to ${test.user}: ${outcome}.`, ...hints, ...test.warnings].filter(Boolean).join(" "))
 }
 
-/** Asks for confirmation. If `act` fails, the dialog stays open for another attempt. */
-function confirmThen(question, particulars, label, act) {
+/**
+ * Asks for confirmation. If `act` fails, the dialog stays open for another attempt. If it succeeds, the focus goes to
+ * `successor`, if there is one.
+ */
+function confirmThen(question, particulars, label, act, successor) {
   say($("question"), question)
   $("particulars").replaceChildren(...particulars)
   say($("confirm"), label)
@@ -385,6 +388,7 @@ function confirmThen(question, particulars, label, act) {
     attempt($("dialog"), $("about-dialog"), async () => {
       await act()
       $("dialog").close()
+      if (successor) keepFocus(successor)
       showBroadcasts()
     })
   $("dialog").showModal()
@@ -440,19 +444,31 @@ async function send(broadcast) {
 
 // ---------------------------------------------------------------------------------------------- the list of broadcasts
 const audienceName = (audience) => (audience === ALL ? t`all users` : audience)
-const titleOf = (broadcast) => broadcast.variants.map(({ title }) => title).join(" / ")
+const titleOf = (broadcast) => broadcast.variants.map(variantTitle).join(" / ")
+const namesOf = (broadcast) => broadcast.variants.flatMap(({ template, titles = {} }) => [template, ...Object.values(titles)])
+/** Puts the focus on `element`, or on the list's section if it has left the list. */
+const keepFocus = (element) => (element.isConnected ? element : $("sent")).focus({ preventScroll: true })
 let rows = new Map() // by id. They are updated in place, so that the focus stays on a button.
+
+async function loadById(id) {
+  try {
+    return [[await request(`push/broadcasts/${id}`)], t`Times are in ${zone}.`]
+  } catch (error) {
+    if (!["unknown_broadcast", "bad_request"].includes(error.code)) throw error
+    return [[], t`No broadcast has this id.`]
+  }
+}
 
 async function loadBroadcasts() {
   const wanted = $("search").value.trim().toLowerCase()
-  if (/^[0-9a-f]{16}$/.test(wanted)) return [[await request(`push/broadcasts/${wanted}`)], t`Times are in ${zone}.`]
+  if (/^[0-9a-f]{16}$/.test(wanted)) return loadById(wanted)
   let { broadcasts } = await request(`push/broadcasts?count=${wanted ? SEARCHED : SHOWN}`)
   if (lastSent && !wanted) {
     // Scheduled ones come first, and may fill the list. What was just sent must be at hand, to stop it.
     const own = broadcasts.find((broadcast) => broadcast.id === lastSent) ?? (await request(`push/broadcasts/${lastSent}`))
     broadcasts = [own, ...broadcasts.filter((broadcast) => broadcast !== own)]
   }
-  const found = broadcasts.filter((broadcast) => [titleOf(broadcast), audienceName(broadcast.audience), broadcast.state, broadcastState(broadcast), broadcast.id].join("\n").toLowerCase().includes(wanted))
+  const found = broadcasts.filter((broadcast) => [titleOf(broadcast), ...namesOf(broadcast), audienceName(broadcast.audience), broadcast.state, broadcastState(broadcast), broadcast.id].join("\n").toLowerCase().includes(wanted))
   if (wanted) return [found.slice(0, SHOWN), t`Found ${number(found.length)} among the last ${number(broadcasts.length)}.` + (found.length > SHOWN ? t` ${SHOWN} are shown.` : "")]
   return [found, found.length ? t`Times are in ${zone}.` + (found.length >= SHOWN ? t` Search to see more.` : "") : t`None yet.`]
 }
@@ -467,7 +483,7 @@ const showBroadcasts = newestOnly(
     if (items.length === $("list").childElementCount && items.every((item, index) => item === $("list").children[index])) return
     const focused = document.activeElement
     $("list").replaceChildren(...items)
-    focused.focus({ preventScroll: true })
+    keepFocus(focused)
   },
   (error) => say($("about-list"), new Error(t`The list is not current. ${error.message}`)),
 )
@@ -481,17 +497,26 @@ async function showObstacles() {
   say($("obstacles"), new Error(isAnyOpen ? await obstacles() : ""))
 }
 
+/** Returns a card for each of the `languages` that a broadcast has taken from its template, of which the default is first. */
+function templateCards(shared, languages, hasBegun) {
+  const cards = Object.entries(languages).map(([language, texts], index) => card({ ...shared, ...texts }, index ? language : t`${language}, and all other languages`, language))
+  if (!cards.length) return [make("p", { className: "error" }, t`The text that it takes from its template is not known.`)]
+  if (!hasBegun) return [...cards, make("p", {}, t`It takes the template's text when it begins.`)]
+  return [...cards, make("p", {}, t`This is the template's text when the broadcast began. A later change reaches only users who have not been woken yet.`)]
+}
+
 /**
  * Loads what a broadcast says, and returns it as elements, so that a colleague can check it. One that the form can hold
  * may be copied there.
  */
 async function contentOf(id) {
-  const { audience, at, best_time, top, content } = await request(`push/broadcasts/${id}`)
-  const variant = async ({ title, body, url, image, actions, ...others }) => [
-    // Its template may be gone.
-    ...(others.silent ? [] : await cardsOf({ ...others, title, body, url, image, actions }).catch((error) => [words(error.message, "error")])),
-    facts(Object.entries(others).map(([name, value]) => [name, typeof value === "string" ? value : JSON.stringify(value)])),
-  ]
+  const { audience, at, best_time, top, content, texts, state, released } = await request(`push/broadcasts/${id}`)
+  const variant = async ({ title, body, url, image, actions, ...others }, index) => {
+    let cards = []
+    if (others.template) cards = templateCards({ url, image }, texts[index], released > 0 || state === "sending")
+    else if (!others.silent) cards = await cardsOf({ ...others, title, body, url, image, actions })
+    return [...cards, facts(Object.entries(others).map(([name, value]) => [name, typeof value === "string" ? value : JSON.stringify(value)]))]
+  }
   const parts = (await Promise.all(content.map(variant))).flat()
   const fits = Object.keys(content[0]).every((name) => [...PLAIN_FIELDS, "args", "actions", "providers"].includes(name))
   if (!fits || content.length > 1 || best_time || top || typeof content[0].badge === "number") return parts
@@ -522,16 +547,28 @@ const SKIPPED = {
   device_taken: t`device has another user`, not_silent: t`provider takes nothing silent`, needs_template: t`provider needs a template`, other: t`other reasons`,
 }
 
+/** Returns how many users a broadcast is for, as `sizeOf` takes it. Until it has read them all, that is the `counted` audience. */
+function totalOf({ members, selected }, counted) {
+  if (members !== null) return { members: selected }
+  return counted && { ...counted, members: Math.max(counted.members, selected) }
+}
+
+/** Says who has no outcome yet. Before a broadcast is done, most of them are only being processed. */
+function waitingText({ state, waiting }) {
+  if (state !== "done") return t`${number(waiting)} in progress. Do not send it again.`
+  return t`${number(waiting)} waiting for the end of quiet hours, for a provider or for a retry. Do not send it again.`
+}
+
 /** The lines that say what has become of a broadcast so far. */
-function resultsOf(broadcast) {
+function resultsOf(broadcast, total) {
   if (!broadcast.released) return []
-  const users = broadcast.released < broadcast.selected && broadcast.members !== null ? t`${number(broadcast.released)} of ${usersOf(broadcast.selected)}` : usersOf(broadcast.released)
+  const users = broadcast.released < total?.members ? t`${number(broadcast.released)} of ${sizeOf(total)}` : usersOf(broadcast.released)
   const share = (broadcast.opened / Math.max(broadcast.opened, broadcast.released)).toLocaleString(locale, { style: "percent", maximumFractionDigits: 1 })
   const counts = ["delivered", "failed", "expired"].filter((name) => broadcast[name]).map((name) => `${number(broadcast[name])} ${stateName(name)}`)
   const reasons = Object.entries(broadcast.skipped_by ?? { other: broadcast.skipped }).map(([code, count]) => `${SKIPPED[code] ?? code} ${number(count)}`)
   return [
     [users, t`sent to ${devicesOf(broadcast.sent)}`, ...counts, t`${number(broadcast.opened)} opened (${share} of the users)`].join(COMMA),
-    broadcast.waiting && t`${number(broadcast.waiting)} waiting for the end of quiet hours, for a provider or for a retry. Do not send it again.`,
+    broadcast.waiting && waitingText(broadcast),
     broadcast.skipped && t`${number(broadcast.skipped)} skipped: ${reasons.join(COMMA)}`,
   ].filter(Boolean)
 }
@@ -539,32 +576,50 @@ function resultsOf(broadcast) {
 function broadcastRow(first) {
   const [state, counts, failure] = [make("div", {}), make("p", { className: "words" }), make("p", { role: "alert" })]
   const progress = make("progress", { ariaLabel: t`Users reached` })
-  const [pause, cancel] = [make("button", { type: "button" }), make("button", { type: "button", ariaLabel: `${t`Cancel`}: ${titleOf(first)}` }, t`Cancel`)]
+  const [pause, cancel] = [make("button", { type: "button" }), make("button", { type: "button" }, t`Cancel`)]
   const about = make("p", {}, t`To `, make("bdi", {}, audienceName(first.audience)), COMMA, timeOf(first.created), t`, id `, make("code", {}, first.id))
-  const item = make("li", {}, words(titleOf(first), "title"), about, folded(t`What it says`, () => contentOf(first.id)), state, progress, counts, pause, cancel, failure)
+  const heading = words(titleOf(first), "title")
+  const item = make("li", { tabIndex: -1 }, heading, about, folded(t`What it says`, () => contentOf(first.id)), state, progress, counts, pause, cancel, failure)
   const change = async (verb) => {
     update(await request(`push/broadcasts/${first.id}/${verb}`, {}))
     say(failure, "")
     showBroadcasts() // so that an older list that is on its way is not shown
   }
   const effect = make("p", {}, t`It wakes no more devices, and leaves all inboxes. That can't be undone.`)
-  cancel.onclick = () => confirmThen(t`Cancel this broadcast?`, [words(titleOf(first), "title"), about.cloneNode(true), effect], t`Cancel broadcast`, () => change("cancel"))
+  cancel.onclick = () => confirmThen(t`Cancel this broadcast?`, [heading.cloneNode(true), about.cloneNode(true), effect], t`Cancel broadcast`, () => change("cancel"), item)
+
+  let counting = null
+  let counted = null
+  /** Counts the audience once, because a broadcast knows its size only when it has nearly ended. */
+  function countAudience({ state, members, top, audience }) {
+    if (members !== null || top || !["sending", "paused"].includes(state)) return
+    counting ??= request(`push/audiences/${encodeURIComponent(audience)}?most=${COUNTED}`).then(
+      (size) => (counted = size),
+      () => (counting = null), // the next update tries again
+    )
+  }
 
   let hasWaiting = false
   function update(broadcast) {
+    const focused = document.activeElement
+    const total = totalOf(broadcast, counted)
+    countAudience(broadcast)
+    say(heading, titleOf(broadcast)) // a template may change until the broadcast begins
     const until = broadcast.waits_until && timeOf(broadcast.waits_until)
     const waiting = broadcast.state === "scheduled" ? t`scheduled for ${until}` : t`${stateName(broadcast.state)} until ${until}`
     const plan = broadcast.at > Date.now() / 1000 && ["paused", "queued"].includes(broadcast.state) ? SEMICOLON + t`scheduled for ${timeOf(broadcast.at)}` : ""
     say(state, (broadcast.state === "queued" ? t`queued: waiting for a pusher` : until ? waiting : broadcastState(broadcast)) + plan)
-    Object.assign(progress, { hidden: !broadcast.members || broadcast.state === "done" || broadcast.state === "cancelled", max: broadcast.selected || 1, value: broadcast.released })
-    say(counts, resultsOf(broadcast).join("\n"))
+    Object.assign(progress, { hidden: !total?.members || total.more || broadcast.state === "done" || broadcast.state === "cancelled", max: total?.members || 1, value: broadcast.released })
+    say(counts, resultsOf(broadcast, total).join("\n"))
     hasWaiting = broadcast.waiting > 0
     const [verb, label] = broadcast.state === "paused" ? ["resume", t`Resume`] : ["pause", t`Pause`]
     say(pause, label)
     pause.ariaLabel = `${label}: ${titleOf(broadcast)}`
     pause.onclick = () => attempt(item, failure, () => change(verb))
     cancel.hidden = broadcast.state === "cancelled"
+    cancel.ariaLabel = `${t`Cancel`}: ${titleOf(broadcast)}`
     pause.hidden = cancel.hidden || broadcast.state === "done"
+    if (focused.hidden && item.contains(focused)) keepFocus(item)
     // The form may still say that this broadcast is accepted, or that it stays as it is.
     if (broadcast.state === "cancelled" && $("about-draft").textContent.includes(broadcast.id)) clearDraftStatus()
   }
@@ -573,12 +628,14 @@ function broadcastRow(first) {
 
 // ---------------------------------------------------------------------------------------------------------- support
 async function describeUser(user, id) {
-  const [{ devices, preferences, notifications, not_in_inbox }, why] = await Promise.all([request(`push/user?${new URLSearchParams({ user })}`), id && explain({ user, id })])
+  // A mistyped id must not hide the user.
+  const explained = id ? explain({ user, id }).then(explanationOf, (error) => [words(error.message, "error")]) : null
+  const [{ devices, preferences, notifications, not_in_inbox }, why] = await Promise.all([request(`push/user?${new URLSearchParams({ user })}`), explained])
   const list = (items, none) => (items.length ? make("ol", {}, ...items) : make("p", {}, none))
   const deviceList = list(devices.map(deviceItem), t`None, so nothing can wake this user. A name must be spelt exactly, with its capitals.`)
   const aboutDevices = t`${devicesOf(devices.length)}, ${devices.filter((device) => device.suspended).length} of them suspended`
   return [
-    ...(why ? [make("h3", {}, t`Notification ${id}`), ...explanationOf(why)] : []),
+    ...(why ? [make("h3", {}, t`Notification ${id}`), ...why] : []),
     make("h3", {}, t`Devices of `, make("bdi", {}, user)),
     devices.length > DEVICES_SHOWN ? make("details", {}, make("summary", {}, aboutDevices), deviceList) : deviceList,
     make("h3", {}, t`Preferences`),

@@ -48,6 +48,13 @@ export const stateName = (state) => STATES.get(state) ?? state
 /** The state of a broadcast. A node calls it done while some still wait, and a reader would take that for all sent. */
 export const broadcastState = ({ state, waiting }) => (state === "done" && waiting ? t`not finished: ${waiting.toLocaleString(locale)} waiting` : stateName(state))
 
+/** The title of a broadcast's variant. That of a template is in the page's language, if the template has it. */
+export function variantTitle({ title, template, titles = {} }) {
+  const tags = Object.keys(titles)
+  if (template && !tags.length) return t`template ${template}`
+  return titles[locale] ?? titles[tags.find((tag) => tag.split("-")[0] === language)] ?? title
+}
+
 function translate(root) {
   for (const element of root.querySelectorAll(":not(script, code, pre, [translate=no])")) {
     for (const name of ["title", "aria-label"]) if (element.hasAttribute(name)) element.setAttribute(name, translated(element.getAttribute(name)))

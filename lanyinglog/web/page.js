@@ -4,7 +4,7 @@ import { hasToken, readAddress } from "./address.js"
 import { t } from "./language.js"
 import { TIMEOUT_MS, headers, known, request } from "./dashboard/api.js"
 import * as clients from "./dashboard/clients.js"
-import { $, write } from "./dashboard/dom.js"
+import { $, focusNear, write } from "./dashboard/dom.js"
 import * as groups from "./dashboard/groups.js"
 import { capital, panel, showFindings, showHealth, showUnreachable } from "./dashboard/health.js"
 import * as messages from "./dashboard/messages.js"
@@ -25,12 +25,14 @@ let answeredAt = 0
 /** Shows the view that the page's address names, such as #/messages?filter=orders.eu. */
 function route() {
   const { view: name, values } = readAddress()
+  const focused = document.activeElement
   VIEWS[shown].close?.()
   shown = Object.hasOwn(VIEWS, name) ? name : "overview"
   for (const view of Object.keys(VIEWS)) {
     $(`${view}-view`).hidden = view !== shown
     $(`to-${view}`).ariaCurrent = view === shown ? "page" : null
   }
+  if (focused.closest(".view")?.hidden) focusNear($(`${shown}-view`))
   isOpened = Boolean(known.cluster)
   const { open, refresh } = VIEWS[shown]
   if (isOpened) update(() => (open ? open(values) : refresh(known.cluster)))

@@ -350,6 +350,9 @@ def test_100_rows_are_two_pages_which_begin_in_sight_and_lead_back(cluster: Clus
             browser.wait(f"{first}.textContent === '{key}'")
             assert 0 <= browser.value(f"{first}.getBoundingClientRect().top") < 700
             assert (browser.value("rows.childElementCount"), browser.value(links)) == (50, shown)
+            browser.reload()
+            browser.wait(f"{first}?.textContent === '{key}'")
+            assert browser.value(links) == shown
 
 
 @needs("Chromium")

@@ -24,6 +24,7 @@ from lanyinglog.client.network.discovery import Servers
 from lanyinglog.client.network.multiplexer import Multiplexer
 from lanyinglog.client.timing import Timing
 from lanyinglog.diagnostics.checks import Finding, check_groups, check_log_info
+from lanyinglog.diagnostics.holds import advice_for_hold
 from lanyinglog.diagnostics.latency import breakdown
 from lanyinglog.diagnostics.log_checks import of_log
 from lanyinglog.diagnostics.log_table import leader_of
@@ -40,6 +41,7 @@ from lanyinglog.diagnostics.reports import (
 from lanyinglog.diagnostics.survey import ClusterSurvey, all_findings, survey
 from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.batch import check_run
+from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import NAMED_ONLY
@@ -101,6 +103,7 @@ class ClusterOverview(TypedDict):
     way: Mapping[str, object] | None
     groups: GroupListing | None
     groups_checked: int | None
+    holds: Sequence[Mapping[str, object]]
     edge: NotRequired[str]
     edges: NotRequired[Sequence[EdgeRow]]
     logs: NotRequired[Sequence[Mapping[str, object]]]
@@ -155,6 +158,7 @@ class Overview:
             way=None,
             groups=None,
             groups_checked=None,
+            holds=[],
         )
         if self._edge:
             shown["edge"] = self._edge
@@ -170,6 +174,8 @@ class Overview:
             shown["last_message_time"] = await self._last_message_time()
             shown["sampled"], shown["topics"] = self._sample()
         await self._add_from_leaders(leaders, shown, found)
+        with panel("retention", found):
+            shown["holds"] = _holds(leaders)
         if surveyed.logs:
             with panel("the logs", found):
                 logs = {MAIN: rows} | {log.name: log.rows for log in surveyed.logs}
@@ -259,6 +265,18 @@ def _listed(groups: Sequence[GroupRow]) -> GroupListing:
         or (row["behind"] >= PUSHER_BACKLOG_MIN or row["letters"] or row["paused"])
     ][:GROUPS_LISTED]
     return {"rows": shown, "more": len(groups) > len(shown)}
+
+
+def _holds(leaders: Mapping[str, Log]) -> list[dict[str, Any]]:
+    """Returns, for each log that is beyond its limits, the consumer group that holds back its retention."""
+    holds = []
+    for log, (info, groups) in sorted(leaders.items()):
+        name = info.get("held_by")
+        if info.get("held_bytes") and name != OUTBOX:
+            row = next((row for row in groups["rows"] if row["group"] == name), None)
+            hold = {"log": log, "group": name, "bytes": info["held_bytes"], "held_for": info.get("held_for")}
+            holds.append(hold | {"advice": advice_for_hold(info, row)})
+    return holds
 
 
 def _nodes(rows: Iterable[NodeRow], reports: Sequence[NodeReport]) -> list[dict[str, Any]]:

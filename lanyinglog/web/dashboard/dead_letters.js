@@ -1,13 +1,13 @@
 // The dead letters of the groups that are shown: for each a filter, their reasons, and a page of them.
-import { addressOf, fill, go } from "../address.js"
+import { addressOf, fill, go, readAddress, replaceAddress } from "../address.js"
 import { locale, t } from "../language.js"
 import { inLog, known, request } from "./api.js"
 import { adminTokenSteps, quoted } from "./commands.js"
-import { $, draw, drawn, keep, make, onSubmit, visible, write } from "./dom.js"
+import { $, draw, drawn, keep, kept, make, onSubmit, visible, write } from "./dom.js"
 import { localTime, moment, whole } from "./format.js"
-import { action, commandFor, groupName, operate } from "./group_actions.js"
+import { action, commandFor, groupName } from "./group_actions.js"
 import { capital } from "./health.js"
-import { changeLetters, findLetters } from "./letter_selection.js"
+import { changeAllLetters, changeLetters, findLetters, outcomeOf } from "./letter_selection.js"
 import { messageDetails } from "./message.js"
 import { exactName, nameSpan, readable, shownName } from "./names.js"
 
@@ -15,16 +15,18 @@ export const LETTERS_SHOWN = 10
 const PATTERNS_SHOWN = 20
 const LIVE_LETTERS_MAX = 1000 // more are searched again only on request, because the leader reads them all
 const DROPPED = t`They will not be redelivered. They stay readable in their topic until retention removes them.`
+const DROPPED_ONE = t`It will not be redelivered. It stays readable in its topic until retention removes it.`
 
 const hasConditions = (filter) => Object.keys(filter).length > 0
 
 /**
- * Draws a panel for each of `groups` that has dead letters, or a `filter`. They are sorted, worst first, and may have
- * `letter_seqs`, which are a few of the newest. Another `filter` object starts a new search, even if it is equal.
+ * Draws a panel for each of `groups` that has dead letters, a `filter`, or the outcome of a change. They are sorted,
+ * worst first, and may have `letter_seqs`, which are a few of the newest. Another `filter` object starts a new search, even if it is equal.
  */
 export function showLetters(groups, filter) {
-  const panelOf = ({ group, log }) => keep(`letters ${groupName({ group, log })}`, () => new Panel({ group, log }))
-  const failing = groups.filter((group) => group.letters > 0 || hasConditions(filter))
+  const nameOf = (group) => `letters ${groupName(group)}`
+  const panelOf = ({ group, log }) => keep(nameOf({ group, log }), () => new Panel({ group, log }))
+  const failing = groups.filter((group) => group.letters > 0 || hasConditions(filter) || kept.get(nameOf(group))?.showsOutcome(filter))
   for (const group of failing) panelOf(group).update(group, filter, group === groups[0])
   draw($("letters"), failing.map(({ group, log }) => ({ group, log })), (group) => panelOf(group).element)
 }
@@ -89,6 +91,21 @@ class Panel {
     return this.state.newest.at(-1) > newestSeen
   }
 
+  showsOutcome(filter) {
+    return this.element.isConnected && this.filter === filter && this.lastChange !== null
+  }
+
+  /** The value of `of` in an address that has a page of this panel. It is empty if the address names one group. */
+  get nameInAddress() {
+    return readAddress().values.group ? "" : `${this.of.log ?? "main"}:${this.of.group}`
+  }
+
+  /** The page that the address has for this panel, from 0. */
+  get pageInAddress() {
+    const { page, of = "" } = readAddress().values
+    return of === this.nameInAddress && /^[1-9]\d*$/.test(page) ? page - 1 : 0
+  }
+
   goTo(filter) {
     go("groups", { ...this.of, ...filter })
   }
@@ -96,8 +113,8 @@ class Panel {
   update({ letters, letter_seqs = [] }, filter, isWorst) {
     if (filter !== this.filter) fill(this.form, fieldsOf(filter))
     if (filter !== this.filter || !this.element.isConnected) {
-      this.element.open ||= isWorst
       this.select(filter)
+      this.element.open ||= isWorst || this.page > 0
     }
     this.state = { letters, newest: letter_seqs }
     const name = groupName(this.of)
@@ -123,7 +140,7 @@ class Panel {
     this.searching = this.searchedState = this.lastChange = null
     this.filter = filter
     this.found = {}
-    this.page = 0
+    this.page = this.pageInAddress
   }
 
   async search() {
@@ -143,6 +160,9 @@ class Panel {
   turn(pages) {
     this.page += pages
     this.showPage()
+    replaceAddress("groups", { ...readAddress().values, page: this.page && this.page + 1, of: this.page && this.nameInAddress })
+    const [pressed, other] = pages > 0 ? [this.older, this.newer] : [this.newer, this.older]
+    if (pressed.disabled) other.focus()
   }
 
   show() {
@@ -151,7 +171,7 @@ class Panel {
     write(this.outcome, this.outcomeText())
     draw(this.patterns, patterns.slice(0, PATTERNS_SHOWN), ([pattern, count]) => this.patternRow(pattern, count))
     if (this.isFiltered) draw(this.actions, [{ options: this.commandOptions(), count: seqs.length }], (selection) => this.actionsForSelection(selection))
-    else draw(this.actions, ["all"], () => this.actionsForAll())
+    else draw(this.actions, this.state.letters ? ["all"] : [], () => this.actionsForAll())
     this.showPage()
   }
 
@@ -189,9 +209,10 @@ class Panel {
 
   actionsForAll() {
     const { of } = this
+    const count = () => whole.format(this.state.letters)
     return [
-      action(t`Redrive all`, of, () => this.changeAll("redrive"), "dlq redrive", t`Redrive all dead letters of ${groupName(of)}? Its workers will run each of them again.`),
-      action(t`Drop all`, of, () => this.changeAll("drop"), "dlq drop", t`Drop all dead letters of ${groupName(of)}? ${DROPPED}`),
+      action(t`Redrive all`, of, () => this.changeAll("redrive"), "dlq redrive", () => t`Redrive all dead letters of ${groupName(of)} (${count()})? Its workers will run each of them again.`),
+      action(t`Drop all`, of, () => this.changeAll("drop"), "dlq drop", () => t`Drop all dead letters of ${groupName(of)} (${count()})? ${DROPPED}`),
     ]
   }
 
@@ -199,25 +220,29 @@ class Panel {
     if (!count) return []
     const { of } = this
     const number = whole.format(count)
+    const dropped = count === 1 ? DROPPED_ONE : DROPPED
     return [
       action(t`Redrive ${number} selected`, of, () => this.change("redrive", this.seqs), `dlq redrive ${options}`),
-      action(t`Drop ${number} selected`, of, () => this.change("drop", this.seqs), `dlq drop ${options}`, t`Drop ${number} of the dead letters of ${groupName(of)}? ${DROPPED}`),
+      action(t`Drop ${number} selected`, of, () => this.change("drop", this.seqs), `dlq drop ${options}`, () => t`Drop ${number} of the dead letters of ${groupName(of)}? ${dropped}`),
     ]
   }
 
-  async changeAll(verb) {
-    const reply = await operate(this.of, `letters_${verb}`)
-    this.lastChange = null
-    if (!reply.detail) await this.search()
-    return reply
+  changeAll(verb) {
+    return this.report(verb, () => changeAllLetters(this.of, verb))
   }
 
-  async change(verb, seqs) {
+  change(verb, seqs) {
+    return this.report(verb, () => changeLetters(this.of, verb, seqs))
+  }
+
+  /** Runs `change`, shows what the leader has done, and searches again. */
+  async report(verb, change) {
     const newestSeq = this.seqs.at(-1)
-    const { done, detail } = await changeLetters(this.of, verb, seqs)
-    const sentence = (outcome) => `${outcome} ${capital(detail) ?? ""}`.trim()
-    if (verb === "redrive") this.lastChange = { outcome: sentence(t`Redriven: ${whole.format(done)}.`), newestSeq }
-    else this.lastChange = { outcome: sentence(t`Dropped: ${whole.format(done)}.`) }
+    this.lastChange = { outcome: t`Waiting for the leader` } // it keeps the panel, whose last dead letter may go
+    this.show()
+    const result = await change()
+    this.lastChange = { outcome: outcomeOf(verb, result) }
+    if (verb === "redrive") this.lastChange.newestSeq = newestSeq
     await this.search()
   }
 
@@ -233,6 +258,10 @@ class Panel {
   showPage() {
     const { seqs } = this
     const pages = Math.max(1, Math.ceil(seqs.length / LETTERS_SHOWN))
+    if (!this.found.seqs && this.page > 0) { // only the search knows what is on the address's page
+      this.pager.hidden = true
+      return draw(this.list, [], String)
+    }
     this.page = Math.min(this.page, pages - 1)
     this.pager.hidden = pages === 1
     this.newer.disabled = this.page === 0
@@ -265,7 +294,7 @@ class Panel {
       "details", {},
       ...letterDetails(letter),
       action(t`Redrive`, of, () => this.change("redrive", [seq]), `dlq redrive --seq ${seq}`),
-      action(t`Drop`, of, () => this.change("drop", [seq]), `dlq drop --seq ${seq}`, t`Drop this message? ${DROPPED}`),
+      action(t`Drop`, of, () => this.change("drop", [seq]), `dlq drop --seq ${seq}`, () => t`Drop this message? ${DROPPED_ONE}`),
     )
   }
 }
@@ -320,7 +349,7 @@ function filterOf({ reason, topic, key, since, until }) {
   const filter = {}
   if (reason) filter.reason = reason
   if (topic) filter.topic = exactName(topic.trim())
-  if (key) filter.key = key
+  if (key.trim()) filter.key = key.trim()
   if (since) filter.since = new Date(since).toISOString()
   if (until) filter.until = new Date(until).toISOString()
   return filter

@@ -32,11 +32,22 @@ export function draw(element, rows, toElements) {
   const focused = element.contains(document.activeElement) && document.activeElement
   element.replaceChildren(...rows.flatMap(toElements).map(visible))
   drawn.set(element, key)
-  if (focused) (focused.isConnected ? focused : [...element.querySelectorAll("a")].find((link) => link.href === focused.href))?.focus()
+  if (!focused || focused === element) return
+  const successor = focused.isConnected ? focused : [...element.querySelectorAll("a")].find((link) => link.href === focused.href)
+  if (successor) successor.focus()
+  else focusNear(element)
 }
+
+/** Puts the focus on `element`, or on the nearest visible one around it, so that Tab goes on from there. */
+export function focusNear(element) {
+  while (element.parentElement && !element.offsetHeight) element = element.parentElement
+  if (element.tabIndex < 0) element.tabIndex = -1
+  element.focus({ preventScroll: true })
+}
+
 export const write = (element, text) => draw(element, [text ?? ""], String)
 
-const kept = new Map()
+export const kept = new Map()
 
 /**
  * Returns the element `name`, and creates it only the first time. It stays the same while others around it change, so

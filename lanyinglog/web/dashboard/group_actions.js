@@ -12,16 +12,20 @@ export const commandFor = ({ group, log = "main" }, subcommand) => command(known
 /** Runs an operation on the group `of`. */
 export const operate = (of, operation, values, timeout) => request(`do/${operation}`, inLog(of.log), { body: { group: of.group, ...values }, timeout })
 
-/** A button that calls `act`, next to the equivalent command. If the result has a `detail`, that is shown. */
+/**
+ * A button that calls `act`, next to the equivalent command. If the result has a `detail`, that is shown. `question`
+ * returns the text of a confirmation.
+ */
 export function action(label, of, act, subcommand, question) {
   const row = make("p", { className: "action" })
   const status = make("span", { role: "status" })
   const button = make("button", { type: "button" }, label)
   button.addEventListener("click", async () => {
-    if (question && !confirm(visible(question))) return
-    button.disabled = true
+    if (button.ariaBusy === "true") return
+    if (question && !confirm(visible(question()))) return
+    button.ariaBusy = "true" // a disabled button would lose the focus
     write(status, capital((await act())?.detail))
-    button.disabled = false
+    button.ariaBusy = "false"
   })
   row.append(known.rights.admin ? button : make("span", {}, label), make("span", {}, ...commandFor(of, subcommand), " ", status))
   return row

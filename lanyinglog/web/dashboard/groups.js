@@ -1,5 +1,5 @@
 // The view of consumer groups and their dead letters. Its address may have `group` and `log`, for one group in full,
-// and then a filter of its dead letters.
+// and then a filter of its dead letters. With `page`, it has the page of that group's dead letters, or of those `of` another.
 import { addressOf, fill, go } from "../address.js"
 import { t } from "../language.js"
 import { inLog, known, newestOnly } from "./api.js"
@@ -9,6 +9,7 @@ import { $, draw, keep, make, noteRow, onSubmit, write } from "./dom.js"
 import { age, sum, whole } from "./format.js"
 import { action, groupName, operate } from "./group_actions.js"
 import { capital } from "./health.js"
+import { holdDetails, holdOf } from "./holds.js"
 import { filterIn } from "./letter_selection.js"
 
 const WORKERS_SHOWN = 50
@@ -17,13 +18,19 @@ const askGroup = newestOnly()
 let chosen = {} // the values of the address
 let filter = {}
 
-export function open(values) {
-  // Within one group the panel stays, or its form would lose the focus with each search.
-  if (values.group !== chosen.group || values.log !== chosen.log) showGroups()
+export async function open(values) {
+  const isOther = values.group !== chosen.group || values.log !== chosen.log
   chosen = values
   filter = filterIn(values)
   fill($("find-group"), values)
-  return refresh(known.cluster)
+  if (isOther) {
+    // The panel of the chosen group stays, or its form would lose the focus with a search.
+    const listed = known.cluster.groups?.rows.find((row) => row.group === values.group && row.log === values.log)
+    showGroups(listed && [listed])
+  }
+  await refresh(known.cluster)
+  // A message's link has led here, and has gone with its view.
+  if (values.message && document.activeElement === $("groups-view")) $("letters").querySelector("summary")?.focus()
 }
 
 /** Shows the chosen group, or else those that may need attention. Only the leader knows them. */
@@ -60,7 +67,7 @@ function newestSeqs(flat) {
 function showGroups(found, { detail, options, workers = [] } = {}) {
   const rows = found ?? []
   $("no-letters").hidden = !found
-  draw($("groups"), rows, groupRows)
+  draw($("groups"), rows.map((group) => ({ ...group, retention: holdOf(group) })), groupRows)
   write($("about-group"), options ? t`Filters: ${options.filters.join(", ")}. Mode: ${options.mode}. Ack timeout: ${age(options.ack_timeout_s)}.` : capital(detail))
   draw($("workers"), notableFirst(workers).slice(0, WORKERS_SHOWN), workerRows)
   showLetters(rows, filter)
@@ -117,7 +124,7 @@ function groupRows(group) {
   const why = make("td", { className: group.stuck ? "left soft mark" : "left soft", colSpan: 7 }, paused ? t`paused` : isIdle ? t`all other messages are acknowledged` : (group.stuck ?? explanation))
   if (group.missed) why.append(t`; retention or a full list of dead letters removed up to ${whole.format(group.missed)} unprocessed messages, counting those of other topics`)
   if (paused) why.append(keep(`pause ${groupName(group)}`, () => action(t`Resume`, group, () => operate(group, "group_pause", { paused: false }), "group resume")))
-  return [
+  const rows = [
     make(
       "tr", {},
       make("td", {}, make("a", { href: addressOf("groups", { group: group.group, log: group.log }) }, groupName(group))),
@@ -130,6 +137,8 @@ function groupRows(group) {
     ),
     make("tr", { className: "more" }, why),
   ]
+  if (group.retention) rows.push(noteRow(7, "soft", ...holdDetails(group.retention)))
+  return rows
 }
 
 onSubmit($("find-group"), ({ group }) => go("groups", { group: group.trim() }))

@@ -5,12 +5,14 @@ import { command } from "./commands.js"
 import { $, draw, make, noteRow, write } from "./dom.js"
 import { age, bytes, clock, milliseconds, shareOf, sum, whole } from "./format.js"
 import { nameOf, panel } from "./health.js"
+import { showHolds } from "./holds.js"
 import { showRate } from "./rate.js"
 
 const EDGES_SHOWN = 6
 
 export function refresh({ nodes, logs = [], edges = [], way }) {
   panel(t`the nodes`, () => draw($("nodes"), nodes, nodeRows))
+  panel(t`retention`, showHolds)
   panel("MQTT", () => showMqtt(nodes.filter((node) => node.mqtt?.sessions)))
   panel(t`the logs`, () => showLogs(logs))
   panel(t`the edges`, () => showEdges(edges))

@@ -1,5 +1,5 @@
 // The view of push: providers, webhooks and broadcasts.
-import { broadcastState, stateName, t } from "../language.js"
+import { broadcastState, stateName, t, variantTitle } from "../language.js"
 import { request } from "./api.js"
 import { command } from "./commands.js"
 import { $, draw, make, noteRow, write } from "./dom.js"
@@ -71,9 +71,10 @@ function broadcastRows(broadcast) {
   if (broadcast.state === "scheduled") state = t`scheduled for ${minuteOf(broadcast.at)}`
   const users = broadcast.members != null && broadcast.released < broadcast.selected ? shareOf(broadcast.released, broadcast.selected) : whole.format(broadcast.released)
   const cells = [make("td", { className: "left state" }, state), make("td", {}, users), ...[broadcast.sent, broadcast.delivered, broadcast.opened].map((count) => countCell(count))]
-  const variants = broadcast.variants.map(({ title, users, opened }, index) => {
+  const variants = broadcast.variants.map((variant, index) => {
+    const { users, opened } = variant
     const result = t`: ${whole.format(opened)} of ${whole.format(users)} opened` + (index === broadcast.best ? t`, chosen` : "")
-    return make("div", {}, make("bdi", {}, `“${title}”`), broadcast.variants.length > 1 ? result : "")
+    return make("div", {}, make("bdi", {}, `“${variantTitle(variant)}”`), broadcast.variants.length > 1 ? result : "")
   })
   const row = make("tr", {}, make("td", { title: broadcast.id }, broadcast.audience === "*" ? t`all users` : broadcast.audience), ...cells)
   return [row, noteRow(6, "soft", ...variants, broadcast.lift ? liftOf(broadcast.lift) : "")]

@@ -1,7 +1,7 @@
 // The view of tables. Its address may have `table`, `prefix` and `after`, for a page of rows.
 import { addressOf, fill, go } from "../address.js"
 import { t } from "../language.js"
-import { newestOnly, request } from "./api.js"
+import { newestOnly, request, storage } from "./api.js"
 import { command } from "./commands.js"
 import { $, draw, make, onSubmit, setLink, write } from "./dom.js"
 import { bytes, whole } from "./format.js"
@@ -11,11 +11,12 @@ import { exactName, nameSpan } from "./names.js"
 
 const TABLES_SHOWN = 30
 const ROWS_SHOWN = 50
-const PAGES_KEPT_MAX = 1000
+const PAGES_KEPT_MAX = 300 // each takes up to 7 KB of the tab's storage
 export const REFRESH_MS = 5000
 
 const askRows = newestOnly()
-const previousPages = new Map() // by the address of a page, that of the one before it, because a node scans only forwards
+// By the address of a page, that of the one before it, because a node scans only forwards. A reload keeps them.
+const previousPages = new Map(JSON.parse(storage.previousPages ?? "[]"))
 export const isOfPush = (stat) => stat.table.startsWith("push.")
 
 /** Shows one page of rows, which the node has filtered by the viewer's rights. */
@@ -49,8 +50,10 @@ function showPageLinks(values, nextAfter) {
   setLink($("first-rows"), values.after && addressOf("tables", { ...values, after: "" }))
   setLink($("previous-rows"), previousPages.get(here))
   setLink($("next-rows"), next)
-  if (previousPages.size >= PAGES_KEPT_MAX) previousPages.clear()
-  if (next) previousPages.set(next, here)
+  if (!next) return
+  previousPages.set(next, here)
+  if (previousPages.size > PAGES_KEPT_MAX) previousPages.delete(previousPages.keys().next().value)
+  storage.previousPages = JSON.stringify([...previousPages])
 }
 
 /** Shows the application's largest tables, and apart from them those of push. The node keeps their sizes, so this reads no rows. */
