@@ -498,10 +498,11 @@ async function showObstacles() {
 }
 
 /** Returns a card for each of the `languages` that a broadcast has taken from its template, of which the default is first. */
-function templateCards(shared, languages, hasBegun) {
+function templateCards(shared, languages, { state, released }) {
   const cards = Object.entries(languages).map(([language, texts], index) => card({ ...shared, ...texts }, index ? language : t`${language}, and all other languages`, language))
   if (!cards.length) return [make("p", { className: "error" }, t`The text that it takes from its template is not known.`)]
-  if (!hasBegun) return [...cards, make("p", {}, t`It takes the template's text when it begins.`)]
+  if (["queued", "scheduled"].includes(state)) return [...cards, make("p", {}, t`It takes the template's text when it begins.`)]
+  if (!released) return cards
   return [...cards, make("p", {}, t`This is the template's text when the broadcast began. A later change reaches only users who have not been woken yet.`)]
 }
 
@@ -513,7 +514,7 @@ async function contentOf(id) {
   const { audience, at, best_time, top, content, texts, state, released } = await request(`push/broadcasts/${id}`)
   const variant = async ({ title, body, url, image, actions, ...others }, index) => {
     let cards = []
-    if (others.template) cards = templateCards({ url, image }, texts[index], released > 0 || state === "sending")
+    if (others.template) cards = templateCards({ url, image }, texts[index], { state, released })
     else if (!others.silent) cards = await cardsOf({ ...others, title, body, url, image, actions })
     return [...cards, facts(Object.entries(others).map(([name, value]) => [name, typeof value === "string" ? value : JSON.stringify(value)]))]
   }
