@@ -242,7 +242,7 @@ def test_a_reload_back_and_a_link_keep_the_filter_of_dead_letters(page: Browser,
 def test_redrive_all_asks_first(page: Browser, group: str, dlq) -> None:
     page.run("window.confirm = (question) => void (window.question = question)")
     click(page, "Redrive all")
-    assert page.value("window.question").startswith(f"Redrive all dead letters of {group}?")
+    assert page.value("window.question").startswith(f"Redrive all dead letters of {group} (12)?")
     assert len(dlq("list")) == 12
     page.run("window.confirm = () => true")
     click(page, "Redrive all")
