@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources bd3b0765b99f34ff */
+/* lanyinglog, Apache-2.0, sources 4d898ac32311db05 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

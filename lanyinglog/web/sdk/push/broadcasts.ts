@@ -72,22 +72,11 @@ export interface Broadcast extends Record<Counts, number> {
   waits_until: number | null
   finished: number | null
   members: number | null
-  variants: {
-    title: string
-    template?: string | null
-    /** The titles from its template, by language. */
-    titles?: Record<string, string>
-    users: number
-    opened: number
-    trial_users: number
-    trial_opened: number
-  }[]
+  variants: { title: string; users: number; opened: number; trial_users: number; trial_opened: number }[]
   best: number | null
   lift: Lift | null
   /** The notification of each variant. Only `info` has it, for a key with --admin. */
   content?: Record<string, unknown>[]
-  /** What each variant's template said when the broadcast began, by language. It comes with `content`. */
-  texts?: Record<string, Record<string, unknown>>[]
 }
 
 export interface Audiences {

@@ -70,9 +70,6 @@ export interface Broadcast extends Record<Counts, number> {
     members: number | null;
     variants: {
         title: string;
-        template?: string | null;
-        /** The titles from its template, by language. */
-        titles?: Record<string, string>;
         users: number;
         opened: number;
         trial_users: number;
@@ -82,8 +79,6 @@ export interface Broadcast extends Record<Counts, number> {
     lift: Lift | null;
     /** The notification of each variant. Only `info` has it, for a key with --admin. */
     content?: Record<string, unknown>[];
-    /** What each variant's template said when the broadcast began, by language. It comes with `content`. */
-    texts?: Record<string, Record<string, unknown>>[];
 }
 export interface Audiences {
     /** Adds users, or sets their scores. With `replace`, removes all other members. Resolves to their number. */
