@@ -138,7 +138,8 @@ def test_the_reason_of_a_purged_retry_is_not_shown(client):
     with client.work("erased", "erased") as jobs:
         jobs.next_job(WAIT_S).fail("anna owes 12", delay=3_600)
     client.purge("erased")
-    assert [job.reason for job in client.group_jobs("erased").jobs] == [None]
+    # The leader soon settles a purged job, and then lists none.
+    assert [job.reason for job in client.group_jobs("erased").jobs] in ([None], [])
 
 
 def test_the_command_finds_a_key_and_escapes_its_reason(node, client):
