@@ -94,6 +94,19 @@ def test_a_selector_that_is_empty_repeated_or_unmatched_acts_on_none(dlq) -> Non
     assert len(dlq("list")) == 12
 
 
+def test_a_dead_letter_that_a_colleague_takes_first_is_not_counted(cluster, group, dlq, monkeypatch, capsys) -> None:
+    seqs, real_ask = [row["seq"] for row in dlq("list")], sync.Client.ask
+
+    def ask(client, verb, **arguments):
+        if verb == "letters_redrive_seqs":
+            real_ask(client, "letters_drop_seqs", group=group, seqs=seqs[:1])
+        return real_ask(client, verb, **arguments)
+
+    monkeypatch.setattr(sync.Client, "ask", ask)
+    assert program.run(["dlq", "redrive", "--reason=vat", "--server", cluster.server, group]) == 0
+    assert "3 of the 4 selected were redriven" in capsys.readouterr().err
+
+
 def test_pages_go_beyond_the_seqs_of_group_info(dlq, monkeypatch) -> None:
     everything, real_ask = dlq("list"), sync.Client.ask
 
@@ -229,7 +242,7 @@ def test_a_reload_back_and_a_link_keep_the_filter_of_dead_letters(page: Browser,
 def test_redrive_all_asks_first(page: Browser, group: str, dlq) -> None:
     page.run("window.confirm = (question) => void (window.question = question)")
     click(page, "Redrive all")
-    assert page.value("window.question").startswith(f"Redrive all dead letters of {group}?")
+    assert page.value("window.question").startswith(f"Redrive all dead letters of {group} (12)?")
     assert len(dlq("list")) == 12
     page.run("window.confirm = () => true")
     click(page, "Redrive all")
