@@ -54,6 +54,7 @@ def test_a_user_is_notified_by_the_rules_of_a_category_and_forgotten(server):
         return done
 
     ok("category", "set", "offers", "--cap", "1/day", "--quiet", "22:00-08:00", "--zone", "Asia/Shanghai")
+    ok("category", "strict", "off")
     [rules] = ok("category", "set", "offers", "--quiet", "", "--opt-in").rows
     assert rules == {"name": "offers", "cap": "1/day", "quiet": None, "zone": "Asia/Shanghai", "opt_in": True}
     [phone] = ok("device", "add", "anna", "console", "phone").rows
@@ -188,8 +189,12 @@ def test_a_change_that_breaks_the_users_of_a_template_needs_a_yes(server):
         for breaking in ((*change, "de", "--title", "{dya}"), ("template", "remove", "sale")):
             refused = run(*breaking, "--server", server)
             assert refused.code == 2 and kept in refused.err and cancelled not in refused.err
-        [added] = warnings(server, *change, "de", "--title", "{dya}", "--yes")
-        assert "adds the argument dya to sale, which had day" in added
+        client.broadcasts.cancel(kept)
+        refused = run(*change, "de", "--title", "{dya}", "--server", server)
+        assert refused.code == 2 and "adds the argument dya to sale, which had day" in refused.err
+        assert run("template", "remove", "sale", "--server", server).code == 2
+        assert list(client.templates.get("sale").languages) == ["en", "zh"]
+        assert warnings(server, *change, "de", "--title", "{dya}", "--yes") == []
         assert warnings(server, "template", "remove", "sale", "--yes") == []
         refused = run("notify", "gus", "--template", "sale", "--server", server)
         assert refused.code == 1 and "there is no template sale" in refused.err

@@ -140,7 +140,7 @@ category remove news --yes
 template set sent --language en --title Sent
 template list | sent
 template show sent | Sent
-template remove sent
+template remove sent --yes
 log list | quotes
 log info --log quotes | last_seq
 log set --log quotes --max-age 7d --yes

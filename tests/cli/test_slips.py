@@ -80,7 +80,7 @@ def ways(cluster, caplog):
     with lanyinglog.sync.connect(cluster.server) as client:
         client.audiences.add("shoppers", ["anna", "bob"])
         client.push.set_category("offers")
-        client.push.set_strict_categories(False)  # or a test's opt-in would turn them on for the others
+        client.push.set_strict_categories(False)
         yield Ways(cluster, client, caplog)
 
 
@@ -167,7 +167,7 @@ def forget_strictness(client):
 
 
 @pytest.mark.parametrize("way", ["cli", "python", "http", JS])
-def test_a_new_opt_in_turns_strict_categories_on_and_says_so(ways, way):
+def test_a_new_opt_in_is_refused_until_the_cluster_has_chosen(ways, way):
     calls = {
         "cli": "category set NAME --opt-in",
         "python": "client.push.set_category('NAME', opt_in=True)",
@@ -175,8 +175,27 @@ def test_a_new_opt_in_turns_strict_categories_on_and_says_so(ways, way):
         "js": "client.categories.set('NAME', { optIn: true })",
     }
     forget_strictness(ways.client)
-    assert "categories are strict from now on" in ways.call(way, calls)
-    assert ways.client.push.has_strict_categories()
+    told = ways.call(way, calls)
+    assert told.startswith("refused") and "lanyinglog category strict off" in told and not is_set(ways)
+    ways.cli("category strict off")
+    assert ways.call(way, calls) == "" and is_set(ways)
+    assert not ways.client.push.has_strict_categories()
+
+
+def test_turning_strict_categories_on_needs_a_yes(ways):
+    told = ways.cli("category strict on")
+    assert told.endswith("Confirm with --yes") and "offers" in told and not ways.client.push.has_strict_categories()
+    assert ways.cli("category strict on --yes") == "" and ways.client.push.has_strict_categories()
+    assert ways.cli("category strict on") == ways.cli("category strict off") == ""
+
+
+def test_removing_a_category_needs_a_yes_while_categories_are_strict(ways):
+    ways.client.push.set_category(ways.name)
+    assert ways.cli(f"category remove {ways.name}") == "" and not is_set(ways)
+    ways.client.push.set_category(ways.name)
+    ways.client.push.set_strict_categories(True)
+    assert "will reach nobody" in ways.cli(f"category remove {ways.name}") and is_set(ways)
+    assert ways.call("cli", REMOVE) == "" and not is_set(ways)
 
 
 def test_doctor_reports_an_opt_in_until_the_cluster_has_chosen(ways):

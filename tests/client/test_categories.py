@@ -8,7 +8,7 @@ from support.client.table_scenarios import go
 
 import lanyinglog.sync
 from lanyinglog.errors import BadRequest
-from lanyinglog.push.names import SETUP_TABLE, STRICT_CATEGORIES_KEY, category_key
+from lanyinglog.push.names import SETUP_TABLE, category_key
 
 NIGHT = "22:00-08:00"
 
@@ -25,6 +25,7 @@ def test_concurrent_changes_of_different_rules_all_hold(cluster, backend):
     changes += [{"vendor": {provider: settings}} for provider, settings in vendor.items()]
 
     async def main(client, _):
+        await client.push.set_strict_categories(False)
         async with anyio.create_task_group() as tasks:
             for rules in changes:
                 tasks.start_soon(partial(client.push.set_category, "offers", **rules))
@@ -50,16 +51,17 @@ def test_stored_quiet_hours_without_a_zone_keep_utc(client):
     assert (str(changed.quiet), changed.zone) == (NIGHT, "UTC")
 
 
-def test_an_opt_in_does_not_undo_the_choice_against_strict_categories(client):
-    client.push.set_strict_categories(False)
-    client.push.set_category("offers", opt_in=True)
-    assert not client.push.has_strict_categories()
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_an_opt_in_waits_for_the_choice_of_strictness_and_keeps_it(client, is_strict):
+    with pytest.raises(BadRequest, match=r"category strict on.*category strict off"):
+        client.push.set_category("offers", opt_in=True, cap="2/day")
+    assert (client.push.categories(), client.push.has_strict_categories()) == ([], False)
+    client.push.set_strict_categories(is_strict)
+    assert client.push.set_category("offers", opt_in=True).opt_in
+    assert client.push.has_strict_categories() == is_strict
 
 
-def test_only_a_new_opt_in_turns_strict_categories_on(client):
-    client.push.set_category("offers", opt_in=True)
-    assert client.push.has_strict_categories()
-    client.table(SETUP_TABLE).delete(STRICT_CATEGORIES_KEY)  # as after an upgrade
-    client.push.set_category("offers", opt_in=True, cap="2/day")
-    client.push.set_category("news")
+def test_a_stored_opt_in_can_be_set_again_without_that_choice(client):
+    client.table(SETUP_TABLE).put(category_key("offers"), b'{"name": "offers", "opt_in": true}')
+    assert client.push.set_category("offers", opt_in=True, cap="2/day").opt_in
     assert not client.push.has_strict_categories()

@@ -35,6 +35,7 @@ template list
 template show cli --arg order=42
 notify carl --template shipped --arg order=42 --badge 3 --sound bell --provider console
 template remove cli
+template remove cli --yes
 device import devices.csv
 user inbox anna --mark-read
 broadcast send --all title

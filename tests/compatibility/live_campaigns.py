@@ -12,6 +12,7 @@ key add campaigns --campaigns
 key list --timeout 61
 category set login --ignore-quiet
 category strict on
+category strict on --yes
 category strict
 notify anna title --category misspelt
 category strict off

@@ -49,6 +49,7 @@ group seek services --to first
 status --timeout 60
 mqtt list
 mqtt remove sensor
+category strict off
 category set cli --cap 2/day --quiet 22:00-08:00 --zone Asia/Shanghai --opt-in
 category list
 category remove cli --yes

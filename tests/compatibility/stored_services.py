@@ -111,6 +111,7 @@ def _write_second_log(client: Any) -> None:
 
 def _write_notifications(client: Any) -> dict[str, Any]:
     push = client.push
+    push.set_strict_categories(True)
     push.set_category("offers", cap="2/day", zone="Asia/Shanghai", opt_in=True)
     push.set_category("news", quiet="22:00-08:00", zone="UTC")
     phone = push.register("anna", "console", "phone-1", zone="Europe/Berlin", wait=60)

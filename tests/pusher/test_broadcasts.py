@@ -166,6 +166,7 @@ async def test_why_stays_true_when_a_skipped_member_registers_a_device():
 async def test_a_lookup_explains_what_consent_has_kept_from_the_inbox():
     async with world(["anna"]) as one:
         client, look_up = one.client, partial(one.port.ok, "GET user?user=anna", None, bearer("root", "admin"))
+        await client.push.set_strict_categories(True)
         await client.push.set_category("news", opt_in=True)
         one.start_pusher()
         await client.notify("anna", "Shown")
@@ -224,6 +225,7 @@ async def test_an_audience_and_a_category_may_have_names_in_any_script():
                 await client.audiences.add(name, ["anna"])
         assert await client.audiences.names() == ["all", "三年级", longest]
         one.start_pusher(), one.tasks.start_soon(one.send_jobs)
+        await client.push.set_strict_categories(True)
         await one.port.ok(f"PUT categories/{quote('活动')}", {"opt_in": True, "cap": "1/day"}, admin)
         await one.port.ok("PUT preferences", {"consent": {"活动": True}}, bearer("李娜"))
         await until_in_trio(partial(client.push.preferences, "李娜"), lambda chosen: chosen.consent == {"活动": True})

@@ -583,7 +583,7 @@ def test_the_dashboard_shows_a_spent_quota_and_javascript_sets_vendor_categories
         Browser(tmp_path, f"{origin_of(cluster)}/#/push", NO_OUTSIDE) as browser,
     ):
         client.notify("nobody", "The dashboard asks only a cluster that uses push")
-        client.push.set_strict_categories(False)  # or the opt-in would turn them on for the other tests
+        client.push.set_strict_categories(False)
         for key, value in rows.items():
             client.table(STATUS_TABLE).put(key, value)
         until = r"(\d+ \w+ )?\d\d:\d\d"  # with its date, in the last hour of a day

@@ -133,7 +133,7 @@ async def kept_role(cell: Cell) -> None:
 
 async def kept_rules(cell: Cell) -> None:
     push = cell.backend.client.push
-    await push.set_strict_categories(False)  # or the opt-in would turn them on for all cells
+    await push.set_strict_categories(False)
     before = await push.set_category(cell.user, cap="1/day", quiet="22:00-08:00", zone="Asia/Tokyo", opt_in=True)
     await _connect_as_admin(cell)
     await cell.do("set_cap", category=cell.user, cap="2/day")

@@ -136,7 +136,7 @@ def _parse_vendor(_ctx: click.Context, param: click.Parameter, given: tuple[str,
 def set_category(name: str, vendor: list[tuple[str, str, str]], client: Client, form: str, **given: Any) -> None:
     """Set rules of the category NAME, and keep its other rules. An empty value, as in --cap "", removes one.
 
-    A new --opt-in turns strict categories on, unless the cluster has chosen with category strict.
+    A new --opt-in is refused until the cluster has chosen on or off with category strict.
     """
     rules = {rule: setting for rule, setting in given.items() if setting is not None}
     rules |= {rule: None for rule, setting in given.items() if setting == ""}
@@ -158,25 +158,45 @@ def list_categories(client: Client, form: str) -> None:
 
 @category.command(name="remove", cls=Command)
 @click.argument("name", metavar="NAME")
-@click.option("--yes", is_flag=True, help="Do not ask before removing one that needs opt-in.")
+@click.option("--yes", is_flag=True, help="Do not ask, if it needs opt-in or categories are strict.")
 @with_client()
 def remove_category(name: str, yes: bool, client: Client, form: str) -> None:
-    """Remove the rules of the category NAME. It then has no cap and no quiet hours, and needs no opt-in."""
+    """Remove the rules of the category NAME. It then has no cap and no quiet hours, and needs no opt-in.
+
+    While categories are strict, it then reaches nobody.
+    """
+    found = next((known for known in client.push.categories() if known.name == name), None)
+    if found is not None and not yes:
+        _confirm_removal(found, is_strict=client.push.has_strict_categories())
     remove = client.push.remove_category
-    if any(known.name == name and known.opt_in for known in client.push.categories()):
-        if not yes:
-            output.confirm(f"The category {name} is only for users who have consented. Remove that rule with it?")
+    if found is not None and found.opt_in:
         remove = client.push._remove_category_and_opt_in
     if not remove(name):
         raise BadRequest(f"there is no category {name}: see {command('category list')}")
     output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)
 
 
+def _confirm_removal(removed: Category, *, is_strict: bool) -> None:
+    """Asks if removing a category changes who gets its notifications."""
+    effects = []
+    if is_strict:
+        effects.append(f"Categories are strict, so notifications in {removed.name} will reach nobody.")
+    if removed.opt_in:
+        effects.append(f"The category {removed.name} is only for users who have consented, and that rule goes with it.")
+    if effects:
+        output.confirm(f"{' '.join(effects)} Remove it?")
+
+
 @category.command(cls=Command)
 @click.argument("state", metavar="[on|off]", type=click.Choice(["on", "off"]), required=False)
+@click.option("--yes", is_flag=True, help="Do not ask before turning it on.")
 @with_client()
-def strict(state: str | None, client: Client, form: str) -> None:
+def strict(state: str | None, yes: bool, client: Client, form: str) -> None:
     """Refuse notifications and broadcasts whose category is not set. Without on or off, show the setting."""
+    if state == "on" and not yes and not client.push.has_strict_categories():
+        known = ", ".join(listed.name for listed in client.push.categories()) or "none"
+        effect = "Notifications in a category that is not set will reach nobody"
+        output.confirm(f"{effect}. The categories that are set: {known:.1000}. Go on?")
     if state is not None:
         client.push.set_strict_categories(state == "on")
     is_strict = client.push.has_strict_categories()

@@ -8,7 +8,11 @@ from lanyinglog.cli.connect import Client, with_client
 from lanyinglog.cli.notification_options import ARGUMENTS, pairs_option
 from lanyinglog.cli.options import Command
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings.notification_mistakes import confirm_broken_broadcasts, unknown_providers
+from lanyinglog.cli.warnings.notification_mistakes import (
+    confirm_template_change,
+    confirm_template_removal,
+    unknown_providers,
+)
 from lanyinglog.client.push.templates import changed_template
 from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.push.notifications.languages import check_language
@@ -31,7 +35,7 @@ def template() -> None:
 @pairs_option("--action", "actions", metavar="ID=TITLE", help="The title of a notification's button in this language.")
 @click.option("--default", is_flag=True, help="Use this language for users who have none of the others. [the first]")
 @pairs_option("--vendor-id", "vendor_ids", metavar="PROVIDER=ID", help="The id under which a vendor has approved it.")
-@click.option("--yes", is_flag=True, help="Do not ask before a change that makes an unfinished broadcast fail.")
+@click.option("--yes", is_flag=True, help="Do not ask before adding a placeholder, or making a broadcast fail.")
 @with_client()
 def set_template(
     name: str,
@@ -60,14 +64,9 @@ def set_template(
     mistakes = unknown_providers(client, "--vendor-id", [provider for provider, id in (vendor_ids or {}).items() if id])
     new_default, ids = language if default else None, _removing_empty(vendor_ids or {})
     if before is not None and not yes:
-        confirm_broken_broadcasts(client, name, changed_template(name, before, languages, new_default, ids))
+        confirm_template_change(client, before, changed_template(name, before, languages, new_default, ids))
     changed = client.templates.change(name, languages, default=new_default, vendor_ids=ids)
     _print_template(changed, form)
-    if before is not None and (
-        added := [argument for argument in changed.placeholders if argument not in before.placeholders]
-    ):
-        change = f"the argument {', '.join(added)} to {name}, which had {', '.join(before.placeholders) or 'none'}"
-        mistakes.append(f"this adds {change}: notifications without it will fail, in every language")
     for mistake in mistakes:
         output.warn(mistake, form=form)
 
@@ -106,14 +105,14 @@ def show(name: str, language: str | None, args: dict[str, str] | None, client: C
 @template.command(cls=Command)
 @_NAME
 @click.option("--language", metavar="TAG", help="Remove only this language.")
-@click.option("--yes", is_flag=True, help="Do not ask before removing one that an unfinished broadcast needs.")
+@click.option("--yes", is_flag=True, help="Do not ask before removing the whole template.")
 @with_client()
 def remove(name: str, language: str | None, yes: bool, client: Client, form: str) -> None:
     """Remove the template NAME. Notifications with it that have not yet woken devices fail."""
     found = _existing(client, name)
     if language is None:
         if not yes:
-            confirm_broken_broadcasts(client, name, None)
+            confirm_template_removal(client, name)
         client.templates.remove(name)
         output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)
     elif (tag := check_language(language)) not in found.languages:

@@ -79,10 +79,21 @@ def flaw_of_template(template: Template | None, content: Notification) -> str | 
     return None
 
 
-def confirm_broken_broadcasts(client: Client, name: str, template: Template | None) -> None:
-    """Asks if an unfinished broadcast could not be rendered once ``name`` is ``template``."""
-    if broken := list(_broken_broadcasts(client, name, template)):
-        output.confirm(f"{'; '.join(broken):.1000}. Go on?")
+def confirm_template_change(client: Client, before: Template, after: Template) -> None:
+    """Asks if the change adds a placeholder, which running programs may not fill, or fails an unfinished broadcast."""
+    effects = list(_broken_broadcasts(client, before.name, after))
+    if added := [argument for argument in after.placeholders if argument not in before.placeholders]:
+        had = ", ".join(before.placeholders) or "none"
+        change = f"This adds the argument {', '.join(added)} to {before.name}, which had {had}"
+        effects.insert(0, f"{change}: notifications without it will fail in this language")
+    if effects:
+        output.confirm(f"{'; '.join(effects):.1000}. Go on?")
+
+
+def confirm_template_removal(client: Client, name: str) -> None:
+    """Asks before the template ``name`` is removed, and names the unfinished broadcasts that need it."""
+    effects = [f"Notifications with the template {name} will fail", *_broken_broadcasts(client, name, None)]
+    output.confirm(f"{'; '.join(effects):.1000}. Remove it?")
 
 
 def _broken_broadcasts(client: Client, name: str, template: Template | None) -> Iterator[str]:

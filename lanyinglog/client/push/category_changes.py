@@ -9,15 +9,13 @@ from typing import Any, TypeVar
 from lanyinglog.client.push.log_access import LogAccess
 from lanyinglog.client.push.providers import kind_of
 from lanyinglog.client.tables.paging import paged_get
-from lanyinglog.client.warning_sink import warn
 from lanyinglog.errors import BadRequest, Conflict
-from lanyinglog.format.conditions import Condition
 from lanyinglog.format.notifications import check_category, compact_json
-from lanyinglog.format.tables import put
-from lanyinglog.push.names import SETUP_TABLE, STRICT_CATEGORIES_KEY, STRICTNESS_KEYS, category_key
+from lanyinglog.push.names import SETUP_TABLE, STRICTNESS_KEYS, category_key
 from lanyinglog.push.notifications.categories import Category
 from lanyinglog.push.notifications.vendor_categories import check_settings
 from lanyinglog.push.rows import parse_row
+from lanyinglog.text.escaping import command
 
 ATTEMPTS_MAX = 32
 """An attempt fails only if another writer has succeeded, so this many may change a category at once."""
@@ -25,7 +23,9 @@ T = TypeVar("T")
 
 
 async def change_category(client: LogAccess, name: str, rules: Mapping[str, Any]) -> Category:
-    """Sets ``rules`` of the category ``name``. A new opt-in may turn strict categories on."""
+    """Sets ``rules`` of the category ``name``. Raises `BadRequest` for a new opt-in, until the cluster has chosen
+    whether categories are strict.
+    """
     return await _retrying(partial(_change, client, check_category(name), rules))
 
 
@@ -66,22 +66,18 @@ async def _change(client: LogAccess, name: str, rules: Mapping[str, Any]) -> Cat
     rows = await paged_get(setup, [key, *STRICTNESS_KEYS], linearizable=True)
     before = parse_row(rows.get(key), Category.from_json) or Category(name)
     category = before.changed(rules)
+    has_chosen = not rows.keys().isdisjoint(STRICTNESS_KEYS)
+    if category.opt_in and not before.opt_in and not has_chosen:
+        # Neither choice is a safe default: one drops notifications, and the other lets a misspelling bypass consent.
+        raise BadRequest(
+            f"before {name} can be opt-in, choose what happens to a category that is not set, such as a misspelt one:"
+            f" with {command('category strict', 'on')} it reaches nobody, so first set each category that you use;"
+            f" with {command('category strict', 'off')} it needs no consent"
+        )
     for provider, settings in category.vendor.items():
         if settings != before.vendor.get(provider):
             check_settings(provider, await kind_of(client, provider), settings)
 
-    changes = [put(SETUP_TABLE, key, compact_json(category.to_json()))]
-    conditions = [Condition.row(SETUP_TABLE, key, rows[key].seq if key in rows else 0)]
-    has_chosen = not rows.keys().isdisjoint(STRICTNESS_KEYS)
-    turns_strict = category.opt_in and not before.opt_in and not has_chosen
-    if turns_strict:
-        changes.append(put(SETUP_TABLE, STRICT_CATEGORIES_KEY, b"{}"))
-        conditions += [Condition.row(SETUP_TABLE, choice, 0) for choice in STRICTNESS_KEYS]
     await setup._announce("category_set", name)
-    await client.publish_batch(changes, conditions=conditions)
-    if turns_strict:
-        warn(
-            f"{name} needs consent, so categories are strict from now on: one that is not set reaches nobody. Set each"
-            " category that you use"
-        )
+    await setup.put(key, compact_json(category.to_json()), if_seq=rows[key].seq if key in rows else 0)
     return category

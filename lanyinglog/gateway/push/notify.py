@@ -81,7 +81,8 @@ async def _categories(request: Request) -> Response:
 
 async def _set_category(request: Request) -> Response:
     """Set the given rules of a category, and keep the others. Null removes a rule, and false ends opt_in or
-    ignore_quiet. It needs a key with --admin.
+    ignore_quiet. A new opt_in is refused until the cluster has chosen with the command category strict. It needs a
+    key with --admin.
     """
     rules = await read_object(request, ("cap", "quiet", "zone", "opt_in", "vendor", "ignore_quiet"))
     Rule.OPERATOR.check(request.rights)  # the right may have ended while the body was read
