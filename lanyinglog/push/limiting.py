@@ -149,7 +149,7 @@ class _Limiter:
             if objection is None:
                 self._send(wake, rendering, user, profile)
                 continue
-            self._changes.counts[None, str(objection.status)] += 1
+            objection.count_in(self._changes)
             if profile.devices:  # a user who has been forgotten must not get a row again
                 step = Step(self._now, objection.status, objection.reason, variant=wake.variant)
                 self._counts_of(user).add(wake.id, step)

@@ -23,6 +23,7 @@ from lanyinglog.net.address import Address
 from lanyinglog.net.tls.context import Tls
 from lanyinglog.process.listeners import local_address, open_listeners
 from lanyinglog.process.metrics import of_this_process, render
+from lanyinglog.push.setup_failures import count_setup_failures
 from lanyinglog.push.status import DELAY_BOUNDS_S
 from lanyinglog.pusher.meters import Meters
 
@@ -62,7 +63,17 @@ class _MeterCollector(Collector):
                 missed.add_metric(names, meter.missed)
             for scope in meter.quotas:
                 quotas.add_metric([*names, scope], 1)
-        yield from (outcomes, delays, problems, missed, quotas)
+        yield from (outcomes, delays, problems, missed, quotas, self._setup_failures())
+
+    def _setup_failures(self) -> Metric:
+        """Builds a counter whose series start at 0, so that Prometheus sees the first failure as an increase."""
+        counter = CounterMetricFamily(
+            "lanyinglog_push_setup_failures", "Notifications that have failed because of the set-up.", labels=["cause"]
+        )
+        outcomes = ((meter.report.kind, meter.report.name, meter.total.counts) for meter in self._meters)
+        for cause, count in count_setup_failures(outcomes)._asdict().items():
+            counter.add_metric([cause], count)
+        return counter
 
 
 def _of_outbox(outbox: OutboxService | None) -> Iterator[Metric]:

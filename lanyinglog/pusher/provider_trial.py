@@ -5,10 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
 
 import trio
 
-from lanyinglog.errors import ConfigError
+from lanyinglog.errors import BadRequest, ConfigError
 from lanyinglog.format.notifications import notification_id
 from lanyinglog.push.addresses import AddressPolicy
 from lanyinglog.push.notifications.templates import Template
@@ -34,6 +35,9 @@ def trial_content(
     content = replace(content, title=shown.title, body=shown.body or "")
     if (template_id := template.vendor_ids.get(name, template.vendor_ids.get(kind))) is None:
         return content
+    for argument in chain(*template.vendor_placeholders):  # the vendor's language need not be the default
+        if argument not in args:
+            raise BadRequest(f"the template {template.name} needs the argument {argument}")
     in_title, in_body = ({name: args[name] for name in used} for used in template.vendor_placeholders)
     return replace(content, template_id=template_id, template_args=args, title_args=in_title, body_args=in_body)
 

@@ -127,6 +127,16 @@ tests:
           - {value: 1, labels: '{alertname="LanyinglogCaExpires"}'}
           - {value: 1, labels: '{alertname="LanyinglogClientCertificateExpires"}'}
 
+  - name: one notification that fails because of the set-up fires, and is no failure of a provider
+    interval: 1m
+    input_series:
+      - {series: 'lanyinglog_push_setup_failures_total{cause="category"}', values: 0 0 1x30}
+      - {series: 'lanyinglog_push_setup_failures_total{cause="template"}', values: 0x32}
+      - {series: 'lanyinglog_push_outcomes_total{kind="component", name="planner", outcome="failed"}', values: 0+1x32}
+    promql_expr_test:
+      - {expr: &setup 'count by (alertname, cause) (ALERTS{alertstate="firing"})', eval_time: 3m, exp_samples: [{value: 1, labels: '{alertname="LanyinglogPushSetupFailures", cause="category"}'}]}
+      - {expr: *setup, eval_time: 30m, exp_samples: []}
+
   - name: targets that discovery has lost fire an alert, and jobs that never had any do not
     interval: 1m
     input_series:

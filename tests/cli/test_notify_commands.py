@@ -195,6 +195,12 @@ def test_a_change_that_breaks_the_users_of_a_template_needs_a_yes(server):
         assert run("template", "remove", "sale", "--server", server).code == 2
         assert list(client.templates.get("sale").languages) == ["en", "zh"]
         assert warnings(server, *change, "de", "--title", "{dya}", "--yes") == []
+        sale = ("--template", "sale", "--arg", "day=1")
+        [mistranslated] = warnings(server, "notify", "hal", *sale)
+        assert "language de: the template sale needs the argument dya" in mistranslated
+        assert client.push.prefer("hal", language="de", wait=60)
+        refused = run("notify", "hal", *sale, "--server", server)
+        assert refused.code == 1 and "needs the argument dya" in refused.err
         assert warnings(server, "template", "remove", "sale", "--yes") == []
         refused = run("notify", "gus", "--template", "sale", "--server", server)
         assert refused.code == 1 and "there is no template sale" in refused.err

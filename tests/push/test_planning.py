@@ -6,6 +6,7 @@ import re
 import pytest
 from push.memory_pipeline import NOON, MemoryPipeline
 
+from lanyinglog.diagnostics.push_checks import check_reports
 from lanyinglog.format.notifications import Notification, notification_id
 from lanyinglog.push import names
 from lanyinglog.push.limiting import USERS_PER_SLICE, LimiterRound
@@ -17,6 +18,7 @@ from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.registrations import registration_batch
 from lanyinglog.push.notifications.wakes import Wake, wake_users
 from lanyinglog.push.sending.reports import report
+from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.transaction import Changes
 
 HOUR, DAY = 3_600, 86_400
@@ -209,6 +211,8 @@ def test_with_strict_categories_one_that_is_not_set_reaches_nobody(push):
     push.run()
     assert push.inbox("anna") == push.titles == ["None", "offers"]
     assert push.receipts(id) == [("skipped", "the category offer is not set, and categories are strict")]
+    [finding] = check_reports([DeliveryStatus("component", "planner", push.counts)])
+    assert not finding.ok and "strict categories have refused 2 of" in finding.found
 
 
 BROADCAST_RULES = {

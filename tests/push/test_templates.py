@@ -18,6 +18,7 @@ from lanyinglog.push.notifications.templates import LANGUAGES_MAX, Template
 from lanyinglog.push.sending.outcomes import content_of
 from lanyinglog.push.status import DeliveryStatus
 from lanyinglog.push.transaction import Changes
+from lanyinglog.pusher.provider_trial import trial_content
 
 SHIPPED = {
     "en": {"title": "Order {order} is on its way"},
@@ -146,6 +147,42 @@ def test_what_cannot_be_rendered_fails_with_the_cause_and_holds_up_no_other(push
     [(status, given)] = push.receipts(id)
     assert status == "failed" and given.startswith(reason) and reason in push.why("anna", id)
     assert push.titles == push.inbox("anna") == ["Bestellung 42"]
+
+
+MISTRANSLATED = {"en": {"title": "Order {order}"}, "de": {"title": "Bestellung {oder}"}}
+
+
+@pytest.mark.parametrize("cap", [None, "9/day"])
+@pytest.mark.parametrize("default", ["en", "de"])
+def test_a_translation_that_cannot_be_rendered_fails_no_other_language(push, cap, default):
+    push.set_category("orders", cap=cap)
+    set_template(push, MISTRANSLATED, default=default)
+    for user, language in (("anna", "en"), ("bob", "de"), ("carl", "en"), ("carl", "de")):
+        register(push, user, user + language, language)
+    ids = {user: shipped(push, user, category="orders") for user in ("anna", "bob", "carl")}
+    push.run()
+    assert sorted(sent[2:] for sent in push.sent) == [(token, "Order 42") for token in ("annaen", "carlde", "carlen")]
+    assert [push.inbox(user) for user in ids] == [["Order 42"], [], ["Order 42"]]
+    assert push.receipts(ids["bob"]) == [("failed", "the template shipped needs the argument oder")]
+    [finding] = check_reports([DeliveryStatus("component", "planner", push.counts)])
+    assert "for 1 of" in finding.found
+
+
+@pytest.mark.parametrize("default", ["en", "de"])
+def test_a_broadcast_reaches_the_inbox_in_the_languages_that_can_be_rendered(push, default):
+    changes, template = Changes(), Template.of("t", MISTRANSLATED, default)
+    put_for_audience(changes, "all", 16 * "1", Notification(template="t", args={"order": 42}), template)
+    put_for_audience(changes, "all", 16 * "2", Notification(template="t"), template)
+    push.commit(changes)
+    [row] = push.tables[names.INBOX_TABLE].values()
+    assert [entry_of(row).in_language((tag,)).notification.title for tag in ("en", "de")] == 2 * ["Order 42"]
+
+
+def test_a_providers_trial_needs_the_arguments_of_the_vendors_language():
+    template = Template.of("t", {"en": {"title": "Sent"}, "zh": {"title": "{order}"}}, vendor_ids={"xiaomi": "7"})
+    assert trial_content("fcm", "fcm", {}, template, {}).title == "Sent"
+    with pytest.raises(BadRequest, match="needs the argument order"):
+        trial_content("xiaomi", "xiaomi", {}, template, {})
 
 
 def test_doctor_reports_failed_templates():

@@ -43,6 +43,7 @@ async def test_the_metrics_port_has_the_documented_metrics():
     samples = {one.name: one.value for family in text_string_to_metric_families(text) for one in family.samples}
     names = ("outcomes_total", "delay_seconds_count", "problem")
     assert [samples[f"lanyinglog_push_{name}"] for name in names] == [3, 3, 1]
+    assert 'lanyinglog_push_setup_failures_total{cause="template"} 0' in text
     page = (Path(__file__).parents[2] / "docs" / "pusher.md").read_text()
     assert set(re.findall(r"`(lanyinglog_\w+)`", page)) == set(re.findall(r"# TYPE (lanyinglog_\w+)", text))
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import re
-from contextlib import suppress
 from typing import Any
 
 import click
@@ -14,7 +13,7 @@ from lanyinglog.cli.notification_options import USER, content_options, notificat
 from lanyinglog.cli.options import Command, Seconds
 from lanyinglog.cli.push_reads import catch_up
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings.notification_mistakes import flaw_of_template, mistakes_in_content, unknown_providers
+from lanyinglog.cli.warnings.notification_mistakes import mistakes_in_content, mistakes_in_template, unknown_providers
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownGroup
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
 from lanyinglog.format.routes import MAIN
@@ -48,10 +47,7 @@ def notify(user: str, once: str | None, client: Client, form: str, **fields: Any
     content = Notification(**notification_fields(fields))
     batch = [content.message_for(user)]
     client.push._check_category(content.category)
-    mistakes = mistakes_in_content(client, fields)
-    with suppress(Forbidden):  # the right to notify does not include that to read templates
-        if content.template and (flaw := flaw_of_template(client.templates.get(content.template), content)):
-            raise BadRequest(flaw)
+    mistakes = mistakes_in_content(client, fields) + mistakes_in_template(client, user, content)
     stored = client.publish_batch(batch)[0] if once is None else client.publish_once(once, batch)
     id = notification_id(stored.timestamp)
     for mistake in mistakes:

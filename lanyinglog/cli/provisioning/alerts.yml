@@ -256,13 +256,19 @@ groups:
           description: "lanyinglog doctor has the reason."
       - alert: LanyinglogPushFailures
         expr: |
-          sum by (cluster, kind, name) (rate(lanyinglog_push_outcomes_total{outcome=~"retried|failed"}[15m]))
+          sum by (cluster, kind, name) (rate(lanyinglog_push_outcomes_total{kind!="component", outcome=~"retried|failed"}[15m]))
           / sum by (cluster, kind, name) (rate(lanyinglog_push_outcomes_total{outcome=~"sent|retried|failed"}[15m])) > 0.25
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the attempts of the {{ $labels.kind }} {{ $labels.name }} fail"
           description: "lanyinglog webhook info and lanyinglog provider list show the last answers."
+      - alert: LanyinglogPushSetupFailures
+        expr: sum by (cluster, cause) (increase(lanyinglog_push_setup_failures_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Notifications have failed in the last 15 minutes because of their {{ $labels.cause }}"
+          description: "A template can't be rendered, or a category is not set. lanyinglog doctor says how to find them. They are not sent again."
       - alert: LanyinglogOutboxWaits
         expr: max by (cluster, instance) (lanyinglog_outbox_oldest_seconds > 60 or lanyinglog_outbox_problem == 1)
         for: 2m

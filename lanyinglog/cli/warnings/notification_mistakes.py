@@ -1,4 +1,4 @@
-"""Finds likely mistakes in what the commands for notifications are given. Each may be meant, so none is an error."""
+"""Finds likely mistakes in what the commands for notifications are given. What may be meant is no error."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from lanyinglog.format.notifications import Notification
 from lanyinglog.push.broadcasts.broadcast import Broadcast, setup_keys
 from lanyinglog.push.broadcasts.report import BroadcastState, state_of
 from lanyinglog.push.broadcasts.steps import BroadcastRun
-from lanyinglog.push.names import SETUP_TABLE, broadcast_key
-from lanyinglog.push.notifications.templates import Template
+from lanyinglog.push.names import SETUP_TABLE, USERS_TABLE, broadcast_key, profile_key, template_key
+from lanyinglog.push.notifications.profiles import profile_of
+from lanyinglog.push.notifications.rendering import Rendering
+from lanyinglog.push.notifications.templates import Template, template_in
 from lanyinglog.push.providers.catalog import BUILT_IN
 from lanyinglog.push.providers.kinds import KIND_PREFIX, kinds_in
 from lanyinglog.push.providers.rows import PROVIDER_PREFIX, announcements
@@ -66,17 +68,30 @@ def lacks_built_in(client: Client, provider: str) -> bool:
         return False
 
 
-def flaw_of_template(template: Template | None, content: Notification) -> str | None:
-    """Returns why ``template`` can't render ``content``, or None if it can. The receipt will say the same, unless the
-    template changes first.
+def mistakes_in_template(client: Client, user: str, content: Notification) -> list[str]:
+    """Returns a warning for each language in which ``content`` can't be rendered. Raises `BadRequest` if it would fail
+    for ``user``.
     """
+    if content.template is None:
+        return []
+    try:
+        setup = client.table(SETUP_TABLE).get_many([template_key(content.template)], linearizable=True)
+        profile = profile_of(client.table(USERS_TABLE).get(profile_key(user), linearizable=True))
+    except Forbidden:  # the right to notify does not include that to read templates and users
+        return []
+    if objection := Rendering(content, setup).fails_for(profile):
+        raise BadRequest(objection.reason)
+    template = template_in(setup, content.template)
+    assert template is not None
+    flaws = template.flaws(content)
+    return [f"this would fail for a user with the language {language}: {flaw}" for language, flaw in flaws.items()]
+
+
+def _flaw_of_template(template: Template | None, content: Notification) -> str | None:
+    """Returns why ``template`` can't render ``content`` in one of its languages, or None if it can in all."""
     if template is None:
         return f"there is no template {content.template}"
-    try:
-        template.render(content, template.default)
-    except BadRequest as error:
-        return error.message
-    return None
+    return next(iter(template.flaws(content).values()), None)
 
 
 def confirm_template_change(client: Client, before: Template, after: Template) -> None:
@@ -102,7 +117,7 @@ def _broken_broadcasts(client: Client, name: str, template: Template | None) -> 
         for row in setup.scan(prefix, linearizable=False):
             broadcast, id = parse_row(row, Broadcast.from_json), row.key.removeprefix(prefix)
             variants = [variant for variant in broadcast.variants if variant.template == name] if broadcast else []
-            flaw = next(filter(None, (flaw_of_template(template, variant) for variant in variants)), None)
+            flaw = next(filter(None, (_flaw_of_template(template, variant) for variant in variants)), None)
             run = BroadcastRun.of(id, setup.get_many(setup_keys(id), linearizable=False)) if flaw else None
             if run is not None and (state := state_of(run)) not in (BroadcastState.DONE, BroadcastState.CANCELLED):
                 yield f"broadcast {id} ({state}) would fail: {flaw}"

@@ -107,7 +107,7 @@ def put_for_audience(
 ) -> None:
     """Puts a broadcast into the inbox of every member of ``audience``, until it expires.
 
-    One that is silent or can't be rendered goes into no inbox. The limiter's receipts say why it can't.
+    One that is silent, or can be rendered in no language, goes into no inbox. The limiter's receipts say why.
     """
     value = notification.to_json() if notification.template is None else _in_all_languages(notification, template)
     if value is not None and not notification.silent:
@@ -117,18 +117,24 @@ def put_for_audience(
 
 
 def _in_all_languages(notification: Notification, template: Template | None) -> dict[str, Any] | None:
-    """The notification in the default language, which is all that earlier releases read, and the texts of each."""
+    """The notification in the default language, and the texts of each language that can be rendered.
+
+    If the default can't be rendered, the first language that can takes its place.
+    """
     if template is None:
         return None
-    try:
-        shown = {language: template.render(notification, language).to_json() for language in template.languages}
-    except BadRequest:
+    shown = {}
+    for language in template.languages:
+        with suppress(BadRequest):
+            shown[language] = template.render(notification, language).to_json()
+    if not shown:
         return None
     languages = {
         tag: {name: translation[name] for name in _TRANSLATED if name in translation}
         for tag, translation in shown.items()
     }
-    return shown[template.default] | {"languages": languages}
+    default = shown.get(template.default) or next(iter(shown.values()))
+    return default | {"languages": languages}
 
 
 class InboxIndex(msgspec.Struct):

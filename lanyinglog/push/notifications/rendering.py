@@ -15,7 +15,7 @@ from lanyinglog.push.notifications.profiles import Device, Profile
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.rules import Objection
 from lanyinglog.push.notifications.send_jobs import SendJob
-from lanyinglog.push.notifications.templates import template_in
+from lanyinglog.push.notifications.templates import Template, template_in
 from lanyinglog.push.notifications.wakes import Wake
 
 
@@ -28,29 +28,48 @@ class Rendering:
         self._notification = notification
         self._template = None if notification.template is None else template_in(setup, notification.template)
         self._shown: dict[str, Notification] = {}
+        self._flaws: dict[str, str] = {}
 
     def fails_for(self, profile: Profile) -> Objection | None:
-        """Why it can't be rendered for the user's inbox or one of the devices. Ask this before the other methods."""
+        """Why it can be rendered in none of the user's languages. Ask this before the other methods."""
         if self._notification.template is None:
             return None
         if self._template is None:
             return Objection(ReceiptStatus.FAILED, f"there is no template {self._notification.template}")
-        try:
-            for device in profile.devices.values() or (None,):  # the inbox has the language of one of them
-                self.shown(self.language_for(profile, device))
-        except BadRequest as error:
-            return Objection(ReceiptStatus.FAILED, error.message)
+        language = self.language_for(profile)
+        if language in self._flaws:
+            return Objection(ReceiptStatus.FAILED, self._flaws[language])
         return None
 
     def language_for(self, profile: Profile, device: Device | None = None) -> str | None:
-        """The template's language for ``device``, or without one for the user's inbox. None if there is no template."""
-        return None if self._template is None else self._template.language_for(profile.languages(device))
+        """The template's language for ``device``, or without one for the user's inbox. None if there is no template.
+
+        If that language can't be rendered, it is the language of another of the user's devices that can.
+        """
+        if self._template is None:
+            return None
+        own = self._template.language_for(profile.languages(device))
+        if self._render(self._template, own):
+            return own
+        for other_device in profile.devices.values():
+            language = self._template.language_for(profile.languages(other_device))
+            if self._render(self._template, language):
+                return language
+        return own
+
+    def _render(self, template: Template, language: str) -> bool:
+        """Renders the notification in ``language``, unless that has been tried. Returns whether it has succeeded."""
+        if language not in self._shown and language not in self._flaws:
+            try:
+                self._shown[language] = template.render(self._notification, language)
+            except BadRequest as error:
+                self._flaws[language] = error.message
+        return language in self._shown
 
     def shown(self, language: str | None) -> Notification:
-        if self._template is None or language is None:
+        """The notification in a ``language`` that `language_for` has returned."""
+        if language is None:
             return self._notification
-        if language not in self._shown:
-            self._shown[language] = self._template.render(self._notification, language)
         return self._shown[language]
 
     def job(self, wake: Wake, provider: str, language: str | None) -> SendJob:

@@ -19,17 +19,30 @@ from lanyinglog.push.notifications.profiles import Device, Preferences, Profile
 from lanyinglog.push.notifications.quiet_hours import QuietHours, local_time, quiet_until
 from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.rows import clip, parse_row
+from lanyinglog.push.transaction import Changes
 
 SEEN = "the user has seen it in the app"
 HELD = "held"
+UNSET_CATEGORY = "unset_category"
+"""The outcome that is counted, beside ``skipped``, when strict categories refuse a notification."""
 
 
 class Objection(NamedTuple):
-    """Why devices are not woken now. ``status`` is a receipt's, or `HELD` until the time ``until``."""
+    """Why devices are not woken now. ``status`` is a receipt's, or `HELD` until the time ``until``.
+
+    ``cause`` is a further outcome under which it is counted.
+    """
 
     status: str
     reason: str
     until: float = 0.0
+    cause: str | None = None
+
+    def count_in(self, changes: Changes) -> None:
+        """Counts it for the metrics of the component that commits ``changes``."""
+        changes.counts[None, str(self.status)] += 1
+        if self.cause is not None:
+            changes.counts[None, self.cause] += 1
 
 
 def skipped(reason: str) -> Objection:
@@ -41,7 +54,8 @@ def lacks_consent(preferences: Preferences, category: Category | None) -> Object
     only rule that also keeps a notification out of the inbox.
     """
     if category is not None and category.is_refused:
-        return skipped(f"the category {category.name} is not set, and categories are strict")
+        reason = f"the category {category.name} is not set, and categories are strict"
+        return Objection(ReceiptStatus.SKIPPED, reason, cause=UNSET_CATEGORY)
     if category is None or (answer := preferences.consent.get(category.name, None if category.opt_in else True)):
         return None
     return skipped(f"the user has {'not given' if answer is None else 'withdrawn'} consent to {category.name}")

@@ -160,17 +160,16 @@ class Template:
     def render(self, notification: Notification, language: str) -> Notification:
         """``notification`` with the texts of ``language`` in place of template and arguments. Raises `BadRequest`.
 
-        It needs the arguments of all languages, so that a missing one shows in a test with any of them.
+        It needs only the arguments of ``language``, so that a mistake in one translation fails no other.
         """
-        args = notification.args or {}
-        for name in self.placeholders:
+        args, texts = notification.args or {}, self.languages[language]
+        for name in texts.placeholders():
             if name not in args:
                 raise BadRequest(f"the template {self.name} needs the argument {name}")
 
         def filled(text: str) -> str:
             return _BRACES.sub(lambda found: str(args[found[1]]) if found[1] else found[0][0], text)
 
-        texts = self.languages[language]
         title, body, actions = filled(texts.title), texts.body and filled(texts.body), notification.actions
         if actions and (titles := texts.actions):
             actions = [
@@ -181,6 +180,16 @@ class Template:
             return replace(notification, title=title, body=body, actions=actions, template=None, args=None)
         except BadRequest as error:
             raise BadRequest(f"the template {self.name} in {language}: {error.message}") from None
+
+    def flaws(self, notification: Notification) -> dict[str, str]:
+        """For each language in which ``notification`` can't be rendered, the reason."""
+        flaws = {}
+        for language in self.languages:
+            try:
+                self.render(notification, language)
+            except BadRequest as error:
+                flaws[language] = error.message
+        return flaws
 
     def to_json(self) -> dict[str, Any]:
         languages = {tag: texts.to_json() for tag, texts in self.languages.items()}
