@@ -276,6 +276,12 @@ def test_quiet_hours_without_a_zone_are_refused(ways, way):
     assert ways.cli(f"category set {ways.name} --quiet 22:00-08:00 --zone UTC") == ""
 
 
+@pytest.mark.parametrize("way", ["cli", "python"])
+def test_a_users_quiet_hours_without_a_zone_are_refused(ways, way):
+    calls = {"cli": "user prefer NAME --quiet 23:00-07:00", "python": "client.push.prefer('NAME', quiet='23:00-07:00')"}
+    assert ways.call(way, calls).startswith("refused: the user's quiet hours need a zone")
+
+
 @pytest.mark.parametrize(
     ("way", "call"),
     [

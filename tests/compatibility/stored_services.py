@@ -119,7 +119,7 @@ def _write_notifications(client: Any) -> dict[str, Any]:
     push.register("forgotten", "console", "phone-2", wait=60)
     assert push.forget("forgotten", wait=60)
     assert push.prefer("anna", consent={"offers": True}, off=["news"], wait=60)
-    assert push.prefer(USERS[1], quiet=("23:00", "07:00"), personalise=False, wait=60)
+    assert push.prefer(USERS[1], quiet=("23:00", "07:00"), zone="UTC", personalise=False, wait=60)
     opened = client.notify("anna", "Opened", body="größer", url="/a", data={"n": 1}, category="offers", wake_after=0)
     until(lambda: "sent" in statuses(client, "anna", opened), what="it is sent")
     push.report("anna", opened, "opened")

@@ -14,7 +14,8 @@ globalThis.fetch = (url, options) => {
 const app = await connect(webs, { token: () => (tokens++ ? token : "an.expired.token") })
 const codeOf = (promise) => promise.then(assert.fail, (error) => error instanceof LanyingError && error.code)
 
-await app.push.prefer({ off: ["offers"], quiet: ["23:00", "07:00"], personalise: false })
+assert.equal(await codeOf(app.push.prefer({ quiet: ["23:00", "07:00"] })), "bad_request")
+await app.push.prefer({ off: ["offers"], quiet: ["23:00", "07:00"], zone: "UTC", personalise: false })
 while ((await app.push.preferences()).personalise);
 assert.deepEqual((await app.push.preferences()).quiet, ["23:00", "07:00"])
 assert.deepEqual(await app.push.devices(), [])

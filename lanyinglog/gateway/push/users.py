@@ -177,7 +177,9 @@ async def _check_signed_out(request: Request, secret: str, device: str | None) -
 
 
 async def _prefer(request: Request) -> Response:
-    """Change the given preferences of the token's user, and keep the others. Null restores a default."""
+    """Change the given preferences of the token's user, and keep the others. Null restores a default. Quiet hours are
+    refused unless the request or the user has a zone.
+    """
     choices = await read_object(request, ("off", "consent", "quiet", "zone", "personalise", "language"), is_own=True)
     return as_json({"applied": await push_of(request).prefer(request.rights.push_user(), **choices)})
 
