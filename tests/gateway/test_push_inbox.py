@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 import pytest
 import trio.testing
 from gateway.push_port import Port, bearer, inbox_stream, push_port
 from support.work_count import counting_lines
 
+import lanyinglog
 from lanyinglog.format import tables
 from lanyinglog.format.notifications import notification_id, user_key
 from lanyinglog.gateway.push import inbox
+from lanyinglog.gateway.push.schemas import SCHEMAS
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.machine.commands import KIND_ACCESS
 from lanyinglog.machine.tokens.access import encode_access
@@ -46,6 +50,20 @@ async def test_a_page_has_all_the_unread_or_those_after_an_id() -> None:
             assert [one["title"] for one in page["notifications"]] == titles
         async with inbox_stream(port, bearer("anna")) as stream:
             assert await stream.take(2) == ["one", "current"]
+
+
+async def test_an_entry_has_the_same_fields_in_every_client() -> None:
+    given = {"title": "Sold", "body": "A teapot", "url": "/42", "data": {"n": 1}, "category": "sales", "collapse": "42"}
+    given |= {"image": "https://shop.example/42.jpg", "actions": [{"id": "a", "title": "A"}], "providers": ["seller"]}
+    async with push_port() as port:
+        await port.client.table(names.INBOX_TABLE).put(inbox_prefix("anna") + id_of(1), json.dumps(given))
+        [in_python] = await port.client.push.inbox("anna")
+        [over_http] = (await port.ok("GET inbox", None, bearer("anna")))["notifications"]
+    assert over_http == in_python.to_json() and over_http.items() >= given.items()
+    assert over_http.keys() == SCHEMAS["Inbox"]["properties"]["notifications"]["items"]["properties"].keys()
+    types = (Path(lanyinglog.__file__).parent / "web/sdk/push/inbox.ts").read_text()
+    entry_types = types[types.index("interface InboxEntry") : types.index("interface NotificationsOptions")]
+    assert set(re.findall(r"^  (\w+)\??:", entry_types, re.MULTILINE)) == {*over_http, "time"}
 
 
 async def test_a_stream_has_only_its_users_notifications_and_broadcasts() -> None:

@@ -42,6 +42,7 @@ SHOWN = {
     "collapse": {"type": "string", "minLength": 1, "maxLength": COLLAPSE_BYTES_MAX},
     "image": TEXT,
     "actions": {**array_of({"$ref": "#/components/schemas/Action"}), "maxItems": ACTIONS_MAX},
+    "providers": {**array_of(PROVIDER_SCHEMA), "minItems": 1},
 }
 UNSHOWN = {
     "template": TEMPLATE_SCHEMA,
@@ -50,7 +51,6 @@ UNSHOWN = {
     "sound": TEXT,
     "silent": FLAG,
     "overrides": {**ANY_OBJECT, "description": "By provider, an object that is merged into its request."},
-    "providers": {**array_of(PROVIDER_SCHEMA), "minItems": 1},
 }
 """The other fields that notifications and broadcasts share. No inbox shows them."""
 _QUIET = {**array_of({"type": "string", "examples": ["22:00"]}), "minItems": 2, "maxItems": 2}

@@ -31,7 +31,7 @@ MARKS_MAX = 2 * INBOX_MAX
 """For a user's own notifications, and as many broadcasts."""
 AUDIENCE_PREFIX = "@"
 _TRANSLATED = ("title", "body", "actions")
-_SHOWN = ("title", "body", "url", "data", "category", "collapse", "image", "actions")
+_SHOWN = ("title", "body", "url", "data", "category", "collapse", "image", "actions", "providers")
 
 
 class Mark(IntFlag):
@@ -76,7 +76,7 @@ class InboxEntry:
         return self
 
     def to_json(self) -> dict[str, Any]:
-        """The fields of the entry that the user is shown, for JSON."""
+        """The fields of the entry that every client and app gets, for JSON."""
         shown = {name: value for name, value in self.notification.to_json().items() if name in _SHOWN}
         broadcast = self.audience is not None
         return {"id": self.id, **shown, "created": self.created_at, "read": self.read, "broadcast": broadcast}

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 4d898ac32311db05 */
+/* lanyinglog, Apache-2.0, sources e94eeb43c52a32ff */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 4d898ac32311db05 */
+/* lanyinglog, Apache-2.0, sources e94eeb43c52a32ff */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -32,7 +32,11 @@ export interface InboxEntry {
   collapse?: string
   image?: string
   actions?: Action[]
+  /** The providers whose devices it wakes, if not all. Leave out another app's entry, and do not confirm it. */
+  providers?: string[]
   broadcast: boolean
+  /** When it was sent, in seconds since the epoch. `time` is the same moment. */
+  created: number
   time: Date
   /** Marks it as read. No device is woken for it afterwards, and no later `inbox()` yields it. */
   confirm(): Promise<void>

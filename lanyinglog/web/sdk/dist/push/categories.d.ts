@@ -9,7 +9,7 @@ export interface CategoryRules {
     quiet?: string | [string, string] | null;
     /** The time zone of users who have none. Quiet hours need it. */
     zone?: string | null;
-    /** Whether only users who have consented get it. */
+    /** Whether only users who have consented get it. The cluster must first choose with the command `category strict`. */
     optIn?: boolean;
     /** Wakes users in their own quiet hours too, as a login code must. */
     ignoreQuiet?: boolean;

@@ -9,7 +9,7 @@ export interface Preferences {
     personalise: boolean;
     /** For each category, whether the user has given or withdrawn consent. `prefer` merges it by category. */
     consent: Record<string, boolean | null>;
-    /** An IANA time zone. `enable` sets that of the browser. */
+    /** An IANA time zone, without which `quiet` is refused. `enable` sets that of the browser. */
     zone: string | null;
     /** The language of templates, in place of each device's own. It is absent until it is set, and null removes it. */
     language?: string | null;

@@ -1,6 +1,8 @@
 package lanyinglog;
 
+import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import org.jetbrains.annotations.Nullable;
 
@@ -32,6 +34,17 @@ public final class InboxEntry {
     /** What a tap should open. */
     public @Nullable String url() {
         return Json.optional(fields, "url");
+    }
+
+    /**
+     * The providers whose devices it wakes, or null if it wakes all. Leave out another app's entry, and do not confirm
+     * it.
+     */
+    public @Nullable List<String> providers() {
+        if (!fields.has("providers")) {
+            return null;
+        }
+        return Json.list(fields, "providers", JsonElement::getAsString);
     }
 
     /** A copy of all its fields, such as data, category, image, actions and created. */
