@@ -179,6 +179,7 @@ def test_the_program_wakes_the_device_and_preferences_are_stored(guide: Guide) -
     guide.run("python ship.py")
     until(Path("my-cluster/pusher/pusher.log").read_text, lambda log: "Your order is on its way" in log)
     assert "Europe/Berlin" in guide.run("user prefer").out.decode()
+    assert b'"opt_in": true' in guide.run("category strict on").out
     guide.shell("lanyinglog key add web --push")
     assert (
         b'"provider": "console"' in guide.run("key revoke").out and not guide.shell("lanyinglog device list anna").out
