@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import re
-from contextlib import suppress
 from typing import Any
 
 import click
@@ -14,7 +13,7 @@ from lanyinglog.cli.notification_options import USER, content_options, notificat
 from lanyinglog.cli.options import Command, Seconds
 from lanyinglog.cli.push_reads import catch_up
 from lanyinglog.cli.terminal import output
-from lanyinglog.cli.warnings.notification_mistakes import flaw_of_template, mistakes_in_content, unknown_providers
+from lanyinglog.cli.warnings.notification_mistakes import mistakes_in_content, mistakes_in_template, unknown_providers
 from lanyinglog.errors import BadRequest, ConfigError, Forbidden, UnknownGroup
 from lanyinglog.format.notifications import NOTIFY_TOPIC, Notification, notification_id
 from lanyinglog.format.routes import MAIN
@@ -48,10 +47,7 @@ def notify(user: str, once: str | None, client: Client, form: str, **fields: Any
     content = Notification(**notification_fields(fields))
     batch = [content.message_for(user)]
     client.push._check_category(content.category)
-    mistakes = mistakes_in_content(client, fields)
-    with suppress(Forbidden):  # the right to notify does not include that to read templates
-        if content.template and (flaw := flaw_of_template(client.templates.get(content.template), content)):
-            raise BadRequest(flaw)
+    mistakes = mistakes_in_content(client, fields) + mistakes_in_template(client, user, content)
     stored = client.publish_batch(batch)[0] if once is None else client.publish_once(once, batch)
     id = notification_id(stored.timestamp)
     for mistake in mistakes:
@@ -136,7 +132,7 @@ def _parse_vendor(_ctx: click.Context, param: click.Parameter, given: tuple[str,
 def set_category(name: str, vendor: list[tuple[str, str, str]], client: Client, form: str, **given: Any) -> None:
     """Set rules of the category NAME, and keep its other rules. An empty value, as in --cap "", removes one.
 
-    A new --opt-in turns strict categories on, unless the cluster has chosen with category strict.
+    A new --opt-in is refused until the cluster has chosen on or off with category strict.
     """
     rules = {rule: setting for rule, setting in given.items() if setting is not None}
     rules |= {rule: None for rule, setting in given.items() if setting == ""}
@@ -158,25 +154,45 @@ def list_categories(client: Client, form: str) -> None:
 
 @category.command(name="remove", cls=Command)
 @click.argument("name", metavar="NAME")
-@click.option("--yes", is_flag=True, help="Do not ask before removing one that needs opt-in.")
+@click.option("--yes", is_flag=True, help="Do not ask, if it needs opt-in or categories are strict.")
 @with_client()
 def remove_category(name: str, yes: bool, client: Client, form: str) -> None:
-    """Remove the rules of the category NAME. It then has no cap and no quiet hours, and needs no opt-in."""
+    """Remove the rules of the category NAME. It then has no cap and no quiet hours, and needs no opt-in.
+
+    While categories are strict, it then reaches nobody.
+    """
+    found = next((known for known in client.push.categories() if known.name == name), None)
+    if found is not None and not yes:
+        _confirm_removal(found, is_strict=client.push.has_strict_categories())
     remove = client.push.remove_category
-    if any(known.name == name and known.opt_in for known in client.push.categories()):
-        if not yes:
-            output.confirm(f"The category {name} is only for users who have consented. Remove that rule with it?")
+    if found is not None and found.opt_in:
         remove = client.push._remove_category_and_opt_in
     if not remove(name):
         raise BadRequest(f"there is no category {name}: see {command('category list')}")
     output.print_result({"name": name, "removed": True}, f"removed {name}", form=form)
 
 
+def _confirm_removal(removed: Category, *, is_strict: bool) -> None:
+    """Asks if removing a category changes who gets its notifications."""
+    effects = []
+    if is_strict:
+        effects.append(f"Categories are strict, so notifications in {removed.name} will reach nobody.")
+    if removed.opt_in:
+        effects.append(f"The category {removed.name} is only for users who have consented, and that rule goes with it.")
+    if effects:
+        output.confirm(f"{' '.join(effects)} Remove it?")
+
+
 @category.command(cls=Command)
 @click.argument("state", metavar="[on|off]", type=click.Choice(["on", "off"]), required=False)
+@click.option("--yes", is_flag=True, help="Do not ask before turning it on.")
 @with_client()
-def strict(state: str | None, client: Client, form: str) -> None:
+def strict(state: str | None, yes: bool, client: Client, form: str) -> None:
     """Refuse notifications and broadcasts whose category is not set. Without on or off, show the setting."""
+    if state == "on" and not yes and not client.push.has_strict_categories():
+        known = ", ".join(listed.name for listed in client.push.categories()) or "none"
+        effect = "Notifications in a category that is not set will reach nobody"
+        output.confirm(f"{effect}. The categories that are set: {known:.1000}. Go on?")
     if state is not None:
         client.push.set_strict_categories(state == "on")
     is_strict = client.push.has_strict_categories()
