@@ -88,6 +88,7 @@ async def test_a_file_stays_near_its_limit_and_readers_learn_of_trims(tmp_path: 
         assert await service.reader.seq_at_time(oldest.timestamp) == info["first_seq"]
         (topic,) = (await service.reader.topics())["rows"]
         assert topic["messages"] < 60
+        await service.admin.log_set(bytes=LIMIT)
 
     await with_log(directory, use)
     assert (directory / "data.mdb").stat().st_size < 2 * LIMIT + (16 << 20)
