@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import platform
 import socket
 import struct
 from functools import cache
@@ -17,6 +18,10 @@ OTHER_ACCOUNT = (
     "without a token, this port serves only the account that runs the server, and root: use that account, send a"
     " token, or set i_accept_an_open_unencrypted_port at the server"
 )
+UNKNOWN_ACCOUNT = (
+    "without a token, this port serves only the account that runs the server, and root, but the system does not tell"
+    " who has made this connection: send a token, or set i_accept_an_open_unencrypted_port at the server"
+)
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST = 4, 20, 1
 _ALL_STATES, _NO_COOKIE = 0xFFFFFFFF, b"\xff" * 8
@@ -25,25 +30,38 @@ _REQUEST = struct.Struct("=IHH8x BB2xI 4s16s16s4x8s")
 _ANSWER = struct.Struct("=4xH10x 64xII")
 """``nlmsghdr`` and ``inet_diag_msg``: type, uid and inode."""
 _ANSWER_BYTES_MAX = 1_024
-_UNSUPPORTED = (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EACCES, errno.EPERM)
+_UNSUPPORTED = (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EACCES, errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP)
+_ESTABLISHED = b"\x01"
+"""The state of a connection, which is the first byte of ``tcp_info``."""
 
 Endpoint = tuple[str, int]
 
 
-def is_other_account(connection: trio.SocketStream | socket.socket) -> bool:
-    """Whether the other end of ``connection`` is not known to be this process's account or root.
+def why_stranger(connection: trio.SocketStream | socket.socket) -> str:
+    """Why the other end of ``connection`` is not known to be this process's account or root.
 
-    It is false on a system that names no owners.
+    It is empty if it is known, and on a system that names no owners.
     """
     plain = connection.socket if isinstance(connection, trio.SocketStream) else connection
     if plain.family not in (socket.AF_INET, socket.AF_INET6):
-        return False
+        return ""
     try:
         if not _names_owners():
-            return False
-        return _owner(plain.family, plain.getpeername()[:2], plain.getsockname()[:2]) not in (0, os.geteuid())
+            return ""
+        owner = _owner(plain.family, plain.getpeername()[:2], plain.getsockname()[:2])
+        if owner is not None:
+            return "" if owner in (0, os.geteuid()) else OTHER_ACCOUNT
+        # A sender that has closed has no socket either. Asking after the owner leaves it no time to close in between.
+        is_open = plain.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == _ESTABLISHED
     except OSError:
-        return True  # the client is gone, or this process has no file descriptor left
+        return UNKNOWN_ACCOUNT  # the client is gone, or this process has no file descriptor left
+    if is_open and _is_wsl():  # it is a program of Windows, which names no owners
+        return ""
+    return UNKNOWN_ACCOUNT
+
+
+def _is_wsl() -> bool:
+    return "microsoft" in platform.release().lower()
 
 
 @cache
@@ -55,7 +73,7 @@ def _names_owners() -> bool:
         try:
             return _owner(socket.AF_INET, own.getsockname(), ("0.0.0.0", 0)) is not None
         except OSError as error:
-            if error.errno in _UNSUPPORTED:  # in a sandbox such as gVisor
+            if error.errno in _UNSUPPORTED:  # in a sandbox such as gVisor, or on WSL 1
                 return False
             raise
 

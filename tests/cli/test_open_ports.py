@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
+import struct
 import tomllib
 from contextlib import contextmanager
 
@@ -12,7 +14,7 @@ from support.cli_process import run
 from support.ports import free_port
 from support.prerequisites import needs
 
-from lanyinglog.net.accounts import is_other_account
+from lanyinglog.net import accounts
 from lanyinglog.net.websocket import SUBPROTOCOL
 from lanyinglog.wire.codec import to_frame
 from lanyinglog.wire.requests import Hello
@@ -148,7 +150,28 @@ def test_a_client_that_has_closed_its_socket_does_not_count_as_root():
         with socket_of(NOBODY) as link:
             link.connect(listener.getsockname())
         with listener.accept()[0] as accepted:
-            assert is_other_account(accepted)
+            assert accounts.why_stranger(accepted) == accounts.UNKNOWN_ACCOUNT
+
+
+@pytest.mark.parametrize("ending", ["open", "closed", "reset"])
+@pytest.mark.parametrize("kernel", ["6.6.87.2-microsoft-standard-WSL2", "6.1.0-amd64"])
+def test_a_peer_without_a_socket_is_served_only_on_wsl_and_only_while_it_is_connected(monkeypatch, kernel, ending):
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as link:
+        accepted = listener.accept()[0]
+
+        def no_owner(*_):
+            if ending == "reset":
+                link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            if ending != "open":
+                link.close()
+                assert select.select([accepted], [], [], 60)[0]
+
+        monkeypatch.setattr(accounts, "_names_owners", lambda: True)
+        monkeypatch.setattr(accounts, "_owner", no_owner)
+        monkeypatch.setattr(accounts.platform, "release", lambda: kernel)
+        is_windows = "WSL" in kernel and ending == "open"
+        with accepted:
+            assert accounts.why_stranger(accepted) == ("" if is_windows else accounts.UNKNOWN_ACCOUNT)
 
 
 def test_git_ignores_the_folder_of_a_cluster(directory):

@@ -19,7 +19,7 @@ from typing import Any
 
 from lanyinglog.cli.local.directory import ProcessError
 from lanyinglog.gateway.http.origin_check import is_forwarded, why_refused
-from lanyinglog.net.accounts import is_other_account
+from lanyinglog.net.accounts import UNKNOWN_ACCOUNT, why_stranger
 
 _SCRIPTS = ("/lanyinglog.js", "/lanyinglog-push.js", "/lanyinglog-sw.js")
 _PRIVATE_SUFFIXES = (".key", ".pem", ".p8", ".p12", ".pfx", ".secret", ".mdb")
@@ -53,7 +53,10 @@ class _Handler(SimpleHTTPRequestHandler):
 
     def _refusal(self) -> str | None:
         headers = {name.lower(): value for name, value in self.headers.items()}
-        if is_forwarded(headers) or is_other_account(self.connection):
+        stranger = why_stranger(self.connection)
+        if stranger == UNKNOWN_ACCOUNT:
+            return "these pages are only for the account that runs dev, and the system does not tell who has connected"
+        if stranger or is_forwarded(headers):
             return "these pages are only for the account that runs dev, and not for a proxy or another account"
         if _is_private(Path(super().translate_path(self.path)).relative_to(self.directory)):
             return "dotfiles, keys and data files are not served"
