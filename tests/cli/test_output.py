@@ -88,8 +88,10 @@ def test_the_hint_behind_a_new_key_makes_a_token(
 
 
 def test_the_name_of_a_rule_is_not_expanded_in_advice(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    assert program.run(["key", "test", "cert:$(id)", "watch", "--format", "table", "--server", cluster.server]) == 1
-    assert capsys.readouterr().out.endswith("lanyinglog key add 'cert:$(id)'\n")
+    assert program.run(["key", "test", "cert:$(id)", "watch", "--format", "table", "--server", cluster.server]) == 2
+    refusal = capsys.readouterr().err
+    assert "depends on the certificate" in refusal and "lanyinglog key add 'cert:$(id)'\n" in refusal
+    assert program.run(["key", "test", "cert:*", "watch", "--server", cluster.server]) == 1
 
 
 def test_columns_line_up_with_wide_characters_and_only_roles_have_colours() -> None:

@@ -12,7 +12,17 @@ from typing import Any
 
 import click
 
-from lanyinglog.access.certificates import MARK, RULE, is_rule, rights_under, rule_for, rule_for_anyone
+from lanyinglog.access.certificates import (
+    MARK,
+    METRICS_ONLY,
+    OTHERS,
+    PUSHER_HOST,
+    RULE,
+    is_rule,
+    rights_under,
+    rule_for,
+    rule_for_anyone,
+)
 from lanyinglog.access.memberships import ListedRooms
 from lanyinglog.access.rights import ANYONE, Rights, Token
 from lanyinglog.cli.connect import Client, Connect, with_connect
@@ -80,7 +90,7 @@ _PHRASES = {
 @click.option("--user", metavar="NAME", help="User named in the token. Required for a key, not allowed for a rule.")
 @with_connect()
 def may(name: str, does: str, what: str, user: str | None, connect: Connect, form: str) -> int:
-    """Check whether KEY permits an action. Exits with 0 if it does, and 1 if not.
+    """Check whether KEY permits an action. Exits with 0 if it does, 1 if not, and 2 if it can't tell.
 
     KEY can also be a rule: cert:NAME, or anyone for clients without a token. For the action group, TOPIC is the group's
     name. For table-read and table-write it is TABLE for all its rows, or TABLE:KEY for one. For change-room it is
@@ -90,8 +100,8 @@ def may(name: str, does: str, what: str, user: str | None, connect: Connect, for
         needed = "TABLE or TABLE:KEY" if does.startswith("table") else "a topic, a group or a room"
         raise ConfigError(f"{does} needs {needed}" if not what else f"{does} takes no topic")
     with connect() as client:
-        rows = client.ask("keys")["rows"]
-        rights = _rights({row["key"]: _key(row) for row in rows}, name, user)
+        keys = {row["key"]: _key(row) for row in client.ask("keys")["rows"]}
+        rights = _rights(keys, name, user)
         if rights.room_rights:
             rights = replace(rights, rooms=_rooms_of(client, rights.user))
     try:
@@ -99,6 +109,11 @@ def may(name: str, does: str, what: str, user: str | None, connect: Connect, for
         why = None
     except (Forbidden, BadToken) as error:
         why = error.message
+    if why and _depends_on_hosts(name, keys):
+        raise ConfigError(
+            f"{name} has no rule of its own, so the answer depends on the certificate: one that lists a node's host or"
+            f" {PUSHER_HOST} may do everything. For any other, {why}"
+        )
     allowed = rights.as_dict()
     del allowed["ends_at"]
     if output.is_table(form):
@@ -106,6 +121,13 @@ def may(name: str, does: str, what: str, user: str | None, connect: Connect, for
     else:
         output.print_json({"may": why is None, "why": why, "key": name} | allowed)
     return output.OK if why is None else output.FAILED
+
+
+def _depends_on_hosts(name: str, keys: Mapping[str, Key]) -> bool:
+    """Whether ``name`` is a certificate that has full rights if it lists certain hosts, which its name doesn't tell."""
+    if not name.startswith(RULE) or name == OTHERS or name.endswith(METRICS_ONLY):
+        return False
+    return name not in keys
 
 
 def _rooms_of(client: Client, user: str) -> ListedRooms:

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e94eeb43c52a32ff */
+/* lanyinglog, Apache-2.0, sources c635d9d68cd37272 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

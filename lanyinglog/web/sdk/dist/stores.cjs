@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources e94eeb43c52a32ff */
+/* lanyinglog, Apache-2.0, sources c635d9d68cd37272 */
 
 "use strict";
 var __defProp = Object.defineProperty;
@@ -203,7 +203,7 @@ var LazyStore = class {
   }
 };
 
-// stores/users.ts
+// jwt.ts
 var BASE64URL = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 function userOfToken(token) {
   try {
@@ -218,21 +218,6 @@ function decodeBase64Url(encoded) {
   const bits = digits.map((digit) => BASE64URL.indexOf(digit).toString(2).padStart(6, "0")).join("");
   const bytes = (_a = bits.match(/.{8}/g)) != null ? _a : [];
   return decodeURIComponent(bytes.map((byte) => "%" + parseInt(byte, 2).toString(16).padStart(2, "0")).join(""));
-}
-function escapeUser(user) {
-  return encodeURIComponent(user).replace(/[^\w%-]/g, (sign) => "%" + sign.charCodeAt(0).toString(16).toUpperCase());
-}
-function roomOfFilter(filter) {
-  if (/^[^*>\s]+\.\*$/.test(filter)) return filter.slice(0, -2);
-  throw storeError("bad_request", `a room is a filter like room.7b.chat.*, whose * is the author, not ${filter}`);
-}
-function authorOfTopic(topic) {
-  const escaped = topic.slice(topic.lastIndexOf(".") + 1);
-  try {
-    return decodeURIComponent(escaped);
-  } catch (e) {
-    return escaped;
-  }
 }
 
 // stores/connection.ts
@@ -486,6 +471,23 @@ var InboxStore = class extends FeedStore {
     };
   }
 };
+
+// stores/users.ts
+function escapeUser(user) {
+  return encodeURIComponent(user).replace(/[^\w%-]/g, (sign) => "%" + sign.charCodeAt(0).toString(16).toUpperCase());
+}
+function roomOfFilter(filter) {
+  if (/^[^*>\s]+\.\*$/.test(filter)) return filter.slice(0, -2);
+  throw storeError("bad_request", `a room is a filter like room.7b.chat.*, whose * is the author, not ${filter}`);
+}
+function authorOfTopic(topic) {
+  const escaped = topic.slice(topic.lastIndexOf(".") + 1);
+  try {
+    return decodeURIComponent(escaped);
+  } catch (e) {
+    return escaped;
+  }
+}
 
 // stores/line.ts
 var NAME_HEADER = "line-name";
