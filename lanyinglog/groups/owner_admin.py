@@ -86,6 +86,8 @@ class OwnerAdmin:
             if count and trio.current_time() >= ends_at:
                 return _answer(freed, after or "")
         if not after:  # later calls would count again the groups that keep their owner
+            # The group of a shared subscription has stayed if it has other subscribers.
+            kept_groups += [name for name in names if name in machine.mqtt.table.of_group]
             freed["shared_groups"] = len(kept_groups)
             if mode != SharedRows.KEEP:
                 freed["disowned_groups"] = await self._disown_groups(owner, kept_groups)

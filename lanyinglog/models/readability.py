@@ -28,7 +28,8 @@ from typing import (
 
 import msgspec
 
-from lanyinglog.models.encoding import computed_fields_of, is_pydantic
+from lanyinglog.models.computed_fields import computed_fields_of
+from lanyinglog.models.encoding import is_pydantic
 from lanyinglog.models.json_types import item_type_of, json_type_of, takes_scalar
 
 UNIONS = (Union, UnionType)
@@ -145,7 +146,9 @@ def _takes(reader: Any, writer: Any, enclosing: tuple[Any, ...]) -> bool:
         return True
     # Outside a class there is none to confuse, so that ``int | float`` and ``UUID | str`` are readable.
     is_field = any(fields_of(outer) is not None for outer, _ in enclosing)
-    if is_field and (reader is Any or takes_scalar(reader, writer)):
+    # A tag tells its class from a catch-all, whose field is a plain ``str``.
+    is_tag = get_origin(writer) is Literal
+    if is_field and not is_tag and (reader is Any or takes_scalar(reader, writer)):
         return True
     pairs = _paired_parts(reader, writer, is_field=is_field)
     if pairs is None:
@@ -162,12 +165,7 @@ def _paired_parts(reader: Any, writer: Any, *, is_field: bool) -> list[tuple[Any
     """Pairs the type of each part of ``writer`` with the type that ``reader`` reads it as. None if they don't fit."""
     read, written = fields_of(reader), fields_of(writer)
     if read is not None and written is not None:
-        computed = _computed_types(writer)
-        required = {key for key, field in read.items() if field.is_required}
-        if not required <= written.keys() | computed.keys() or not written.keys() <= read.keys():
-            return None
-        pairs = [(read[key].kind, field.kind) for key, field in written.items()]
-        return pairs + [(read[key].kind, computed[key]) for key in required - written.keys()]
+        return _paired_fields(read, {key: field.kind for key, field in written.items()}, _computed_types(writer))
     if get_origin(reader) is get_origin(writer) is not None and len(get_args(reader)) == len(get_args(writer)):
         return list(zip(get_args(reader), get_args(writer), strict=True))
     if not is_field or read is not None:
@@ -176,6 +174,18 @@ def _paired_parts(reader: Any, writer: Any, *, is_field: bool) -> list[tuple[Any
         return [(item_type_of(reader), field.kind) for field in written.values()]
     if json_type_of(reader) == json_type_of(writer) in ("array", "object"):
         return [(item_type_of(reader), item_type_of(writer))]
+    return None
+
+
+def _paired_fields(
+    read: dict[str, Field], written: dict[str, Any], computed: dict[str, Any]
+) -> list[tuple[Any, Any]] | None:
+    required = {key for key, field in read.items() if field.is_required}
+    if required <= written.keys() <= read.keys():
+        return [(read[key].kind, kind) for key, kind in written.items()]
+    # The class with most of the payload's keys wins, and computed keys count only for the other class.
+    if required <= written.keys() | computed.keys() and not read.keys().isdisjoint(computed):
+        return [(read[key].kind, kind) for key, kind in (written | computed).items() if key in read]
     return None
 
 

@@ -374,7 +374,6 @@ def with_amount(name, kind):
         (Decimal, int),
         (str, date),
         (str, Dish),
-        (Size, Literal[next(iter(Size))]),
         (Any, int),
         (NewType("Cents", int), float),
         (list[float], tuple[int, ...]),
@@ -424,6 +423,15 @@ class NotedCups(Cups):
     note: pydantic.Json[list[int]]
 
 
+class RenamedCups(Cups):
+    subtotal: int = Field(0, validation_alias=AliasChoices("subtotal", "total"))
+
+
+class BuiltCups(Cups):
+    def __init__(self, cups):
+        super().__init__(cups=cups)
+
+
 @pytest.mark.parametrize(
     ("value", "stored"),
     [
@@ -433,6 +441,8 @@ class NotedCups(Cups):
         (Envelope[StrictCups](content=StrictCups(cups=2)), b'{"content":{"cups":2}}'),
         (OpenCups(cups=2), b'{"cups":2}'),
         (NotedCups(cups=2, note="[1]"), b'{"cups":2,"note":"[1]"}'),
+        (RenamedCups(cups=2), b'{"cups":2,"subtotal":0}'),
+        (BuiltCups(2), b'{"cups":2}'),
     ],
     ids=repr,
 )
@@ -441,9 +451,29 @@ def test_computed_fields_are_stored_unless_the_model_could_not_be_read_back(valu
     assert read_back(value, type(value)) == value
 
 
+@pytest.mark.parametrize("content", [Cups(cups=2), StrictCups(cups=2), NotedCups(cups=2, note="[1]")], ids=repr)
+def test_a_model_in_a_field_of_any_type_is_written_as_it_is_alone(content):
+    assert encode_payload(Envelope(content=content), None)[0] == b'{"content":%s}' % encode_payload(content, None)[0]
+
+
+def test_a_deferred_model_is_completed_before_it_is_inspected():
+    class Late(StrictCups, defer_build=True):
+        pass
+
+    assert encode_payload(Late.model_construct(cups=2), None)[0] == b'{"cups":2}'
+
+
+def test_a_tagged_member_is_told_from_a_catch_all():
+    other = create_model("Other", kind=str, cents=int)
+    events = [Paid(cents=1), other(kind="gift", cents=1)]
+    assert read_back(events, list[Paid | other]) == events
+
+
 def test_a_union_is_refused_if_a_computed_field_completes_another_member():
     with pytest.raises(TypeError, match="give each a tag"):
         message_of(b"{}").json(Cups | create_model("Bill", cups=int, total=float))
+    with pytest.raises(TypeError, match="give each a tag"):
+        message_of(b"{}").json(create_model("Bill", cups=int, total=(int, 0)) | RenamedCups)
     labelled = create_model("Labelled", cups=int, total=str)
     assert read_back(Cups(cups=2), Cups | labelled) == Cups(cups=2)
 

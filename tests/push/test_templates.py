@@ -2,6 +2,7 @@
 
 from datetime import date
 from decimal import Decimal
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
@@ -13,7 +14,9 @@ from lanyinglog.format.notifications import Notification
 from lanyinglog.push import names
 from lanyinglog.push.notifications.inbox import entry_of, put_for_audience
 from lanyinglog.push.notifications.languages import best_language, check_language
+from lanyinglog.push.notifications.profiles import Profile
 from lanyinglog.push.notifications.registrations import registration_batch
+from lanyinglog.push.notifications.rendering import Rendering
 from lanyinglog.push.notifications.templates import LANGUAGES_MAX, Template
 from lanyinglog.push.sending.outcomes import content_of
 from lanyinglog.push.status import DeliveryStatus
@@ -176,6 +179,15 @@ def test_a_broadcast_reaches_the_inbox_in_the_languages_that_can_be_rendered(pus
     push.commit(changes)
     [row] = push.tables[names.INBOX_TABLE].values()
     assert [entry_of(row).in_language((tag,)).notification.title for tag in ("en", "de")] == 2 * ["Order 42"]
+
+
+@pytest.mark.parametrize(("args", "ids"), [({"order": 42}, None), ({"order": 42, "oder": 42}, {"xiaomi": "7"})])
+def test_a_vendors_template_is_used_only_with_all_its_arguments(push, args, ids):
+    set_template(push, {"en": {"title": "Order {order}"}, "zh": {"title": "{oder}"}}, vendor_ids={"xiaomi": "7"})
+    rendering = Rendering(Notification(template="shipped", args=args), push.tables[names.SETUP_TABLE])
+    wake = SimpleNamespace(id="", broadcast=None, variant=0, delayed=False, overdue=False, audience=None)
+    assert rendering.fails_for(Profile()) is None
+    assert rendering.job(wake, "xiaomi", "en").template_ids == ids
 
 
 def test_a_providers_trial_needs_the_arguments_of_the_vendors_language():

@@ -285,13 +285,16 @@ const cases = {
 
     const web = `ws://${server.replace(/\d+$/, (port) => Number(port) + 200)}`
     let user = "anna"
-    const tablet = await connect(web, { token: () => tokenOf(user), timeout: 60 })
+    const tablet = await connect(web, { token: () => tokenOf(user.trim()), timeout: 60 })
     assert.deepEqual(await read(tablet, news), ["news"])
     assert.deepEqual(await read(tablet, news), [])
     assert.deepEqual(await read(tablet, [sales, news]), ["sale", "news"])
     assert.deepEqual(await read(tablet, [news, sales]), [])
     user = "贝恩"
     assert.deepEqual(await read(tablet, news), ["news"])
+    user = undefined
+    assert.deepEqual(await read(tablet, news), []) // the token function fails, so the last token counts
+    user = "贝恩"
     const phone = await connect(web, { token: tokenOf("anna"), timeout: 60 })
     assert.deepEqual(await read(phone, news), [])
 

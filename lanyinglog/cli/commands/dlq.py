@@ -246,7 +246,7 @@ def redrive(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client
         _change_selection("redrive", name, wanted, seqs, client, form)
         return
     row = client.ask("letters_redrive", group=name, first=None, last=None)
-    print_group(row, form)
+    _print_change("redrive", row, form)
     if row["letters"]:
         _warn_of_no_room(f"{row['letters']:,}", form)
 
@@ -267,7 +267,13 @@ def drop(name: str, wanted: LetterFilter, seqs: Sequence[int], yes: bool, client
         row = client.ask("group_info", group=name)
         if row["letters"]:
             output.confirm(f"Drop all dead letters of {name} ({row['letters']:,}) in the log {row.get('log', MAIN)}?")
-    print_group(client.ask("letters_drop", group=name, first=None, last=None), form)
+    _print_change("drop", client.ask("letters_drop", group=name, first=None, last=None), form)
+
+
+def _print_change(action: Action, row: dict[str, Any], form: str) -> None:
+    print_group(row, form)
+    if "done" in row and output.is_table(form):
+        output.note(f"{_DONE[action]}: {row['done']:,}")
 
 
 def _change_selection(

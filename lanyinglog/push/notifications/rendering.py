@@ -72,12 +72,22 @@ class Rendering:
             return self._notification
         return self._shown[language]
 
+    def _fills_vendor_template(self, template: Template) -> bool:
+        """Whether vendors have approved ``template``, and the notification has the arguments of their language.
+
+        Otherwise a vendor gets the rendered text, as it does without a template.
+        """
+        if not template.vendor_ids:
+            return False
+        args = self._notification.args or {}
+        return all(name in args for names in template.vendor_placeholders for name in names)
+
     def job(self, wake: Wake, provider: str, language: str | None) -> SendJob:
         """The send job for ``wake``, without targets."""
         ids = args = None
         title_args: tuple[str, ...] = ()
         body_args: tuple[str, ...] = ()
-        if self._template is not None and self._template.vendor_ids:
+        if self._template is not None and self._fills_vendor_template(self._template):
             ids = self._template.vendor_ids
             args = {name: str(value) for name, value in (self._notification.args or {}).items()}
             title_args, body_args = self._template.vendor_placeholders

@@ -4,6 +4,8 @@ import { now } from "../network/connection.js"
 import type { Servers } from "../network/discovery.js"
 import type { PlaceStorage } from "../platform/types.js"
 
+/** How long a connected client waits for its token function. After that, the last token names the user. */
+const PEEK_S = 2
 /** The newest place of each name that is being written. One write at a time, or an older place might win. */
 const unsaved = new WeakMap<PlaceStorage, Map<string, string>>()
 
@@ -19,17 +21,24 @@ export async function fullName(
   wanted: () => boolean,
 ): Promise<string> {
   const { pool, tokens } = servers
-  tokens.expire() // somebody else may have signed in
-  let token = await servers._token().catch(() => undefined)
-  if (!token && tokens.canRenew) {
-    // The token function has failed, or nobody is signed in yet. The search for a node keeps asking it.
+  const { calls } = tokens
+  if (tokens.canRenew) {
+    // The search for a node asks the token function until somebody is signed in.
     const deadline = now() + timeout
     const conn = await pool.acquire(() => wanted() && now() < deadline)
     if (!conn) throw servers.unavailable(timeout, "definite")
     pool.release(conn)
-    token = tokens.newest
   }
+  // If the connection was open already, somebody else may have signed in since.
+  const token = (tokens.calls === calls && (await withinPeekTime(tokens.peek()))) || tokens.newest
   return JSON.stringify([name, userOfToken(token ?? ""), ...[...new Set(filters)].sort()])
+}
+
+function withinPeekTime(asking: Promise<string | void>): Promise<string | void> {
+  return new Promise((resolve) => {
+    const timer = setTimeout(resolve, 1000 * PEEK_S)
+    void asking.then(resolve).then(() => clearTimeout(timer))
+  })
 }
 
 /** The place that is saved under `name`. Without one, it takes over that of `bareName`, which 0.11.1 has saved. */

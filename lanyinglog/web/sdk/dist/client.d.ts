@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources c635d9d68cd37272 */
+/* lanyinglog, Apache-2.0, sources ef02c6fc0488b0fa */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources c635d9d68cd37272 */
+/* lanyinglog, Apache-2.0, sources ef02c6fc0488b0fa */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

@@ -70,6 +70,12 @@ export class Tokens {
     }
   }
 
+  /** Asks the function apart from any connection, so a failure changes no state. It then returns nothing. */
+  async peek(): Promise<string | void> {
+    const source = this._source
+    return typeof source === "function" ? fetchToken(source).catch(() => {}) : source
+  }
+
   private _noteFailure(error: Error): void {
     if (isOffline() || NETWORK_ERROR.test(`${error.name} ${error.message}`)) this._refusedSince = Infinity
     else this._refusedSince = Math.min(this._refusedSince, now())

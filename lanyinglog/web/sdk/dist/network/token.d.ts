@@ -24,6 +24,8 @@ export declare class Tokens {
     /** Whether `get` would reuse a token, which may lack a right that the user has now. */
     get isReused(): boolean;
     get(): Promise<string | undefined>;
+    /** Asks the function apart from any connection, so a failure changes no state. It then returns nothing. */
+    peek(): Promise<string | void>;
     private _noteFailure;
     /** Has the next `get` call the function, unless a call is under way. */
     expire(): void;
