@@ -175,7 +175,7 @@ def test_logs_that_end_apart_need_a_choice_if_a_common_cut_would_drop_messages(s
     common, end = re.findall(r"--until ([\w:.-]*\w)", refused)
     cut, whole = (shop.shell(f"archive extract uneven until-{until} --until {until}") for until in (common, end))
     assert cut.rows[0]["last_seq"] < seq <= whole.rows[0]["last_seq"]
-    assert f"drop {whole.rows[0]['last_seq'] - cut.rows[0]['last_seq']} of the archived messages" in refused
+    assert "drop 1 of the archived messages" in refused  # the archiver's own report does not count
     assert "orders is complete only until" in whole.err
 
 

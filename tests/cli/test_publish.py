@@ -41,16 +41,12 @@ def test_a_dash_is_every_byte_of_standard_input_as_one_message(cluster: Cluster,
     assert payloads(cluster, topic) == [given]
 
 
-@pytest.mark.parametrize(
-    ("given", "options", "line", "stored"),
-    [(b"a\rb\r", [], 1, []), (b"a\r\nb\rc\nd\n", [], 2, [b"a"]), (b"a\nb\rc\n", ["--delay", "1h"], 2, [])],
-)
-def test_a_line_with_a_cr_alone_is_refused(cluster, given, options, line, stored):
-    topic = f"cr.{given.hex()}"
-    done = run("publish", topic, "--file", "-", *options, "--server", cluster.server, stdin=given)
+@pytest.mark.parametrize(("lines", "options"), [(2, []), (2, ["--delay", "1h"]), (1_000_000, [])])
+def test_a_file_whose_lines_end_with_cr_alone_is_refused(cluster, lines, options):
+    done = run("publish", "cr", "--file", "-", *options, "--server", cluster.server, stdin=b"a\r" * lines)
     assert done.code == 1
-    assert f"line {line} has a CR alone" in done.err
-    assert payloads(cluster, topic) == stored
+    assert "lines end with CR alone" in done.err
+    assert payloads(cluster, "cr") == []
 
 
 def test_a_temperature_below_0_is_a_text(cluster: Cluster) -> None:

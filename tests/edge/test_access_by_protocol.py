@@ -171,3 +171,17 @@ def test_doctor_and_key_test_tell_of_a_user_with_too_many_rooms(site):
     assert not finding["ok"] and finding["found"].startswith("shop is in more than 10,000 rooms")
     assert why_not("r9999") is None
     assert "more than 10,000 rooms" in why_not("one-more")
+
+
+def test_a_freed_user_no_longer_owns_the_group_of_a_shared_subscription_that_others_use(site):
+    async def join(user):
+        async with await trio.open_tcp_stream(*site.servers["node"].mqtt) as stream:
+            device = await PacketClient(stream).connect(user, keep=True, token=site.token("agents", user, {}))
+            assert await device.subscribe("$share/desk/tickets") == (1,)
+
+    with sync.connect(str(site.servers["node"].client), timeout=WAIT_S) as backend:
+        backend.ask("key_set", key="agents", public=site.public, subscribe=["tickets"], groups=[">"])
+    for user in ("carl", "dora"):
+        trio.run(join, user)
+    assert site.run("key", "free", "agents", "--user=carl", "--yes").rows[0]["shared_groups"] == 1
+    assert not site.run("key", "usage", "agents", "--user=carl").rows
