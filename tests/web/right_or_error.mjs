@@ -292,8 +292,12 @@ const cases = {
     assert.deepEqual(await read(tablet, [news, sales]), [])
     user = "贝恩"
     assert.deepEqual(await read(tablet, news), ["news"])
-    user = undefined
-    assert.deepEqual(await read(tablet, news), []) // the token function fails, so the last token counts
+    const other = tablet.subscribe(sales)
+    await other.ready()
+    user = undefined // the token function fails, so the last token counts
+    const resumed = tablet.subscribe(news, { remember: "feed", storage })
+    await resumed.ready()
+    assert.equal(resumed.nextSeq, seq + 2)
     user = "贝恩"
     const phone = await connect(web, { token: tokenOf("anna"), timeout: 60 })
     assert.deepEqual(await read(phone, news), [])

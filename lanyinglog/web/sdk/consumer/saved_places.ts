@@ -11,7 +11,7 @@ const unsaved = new WeakMap<PlaceStorage, Map<string, string>>()
 
 /**
  * The name under which the current user's position in `filters` is saved. Another user, or other filters, may have
- * unread messages before that position.
+ * unread messages before that position. It keeps a connection open until the subscription is `ready`.
  */
 export async function fullName(
   servers: Servers,
@@ -19,6 +19,7 @@ export async function fullName(
   filters: string[],
   timeout: number,
   wanted: () => boolean,
+  ready: () => Promise<void>,
 ): Promise<string> {
   const { pool, tokens } = servers
   const { calls } = tokens
@@ -27,7 +28,8 @@ export async function fullName(
     const deadline = now() + timeout
     const conn = await pool.acquire(() => wanted() && now() < deadline)
     if (!conn) throw servers.unavailable(timeout, "definite")
-    pool.release(conn)
+    const release = () => pool.release(conn)
+    ready().then(release, release)
   }
   // If the connection was open already, somebody else may have signed in since.
   const token = (tokens.calls === calls && (await withinPeekTime(tokens.peek()))) || tokens.newest

@@ -111,7 +111,8 @@ export class Subscription implements AsyncIterableIterator<Message> {
   }
 
   private async _load(remember: string): Promise<void> {
-    const name = await fullName(this._logs.main, remember, this._filters, this._timeout, () => !this._closed)
+    const wanted = () => !this._closed
+    const name = await fullName(this._logs.main, remember, this._filters, this._timeout, wanted, () => this.ready())
     const saved = await loadPlace(this._options.storage!, name, remember)
     if (saved) this._beginAt(saved)
     this._savedAs = name

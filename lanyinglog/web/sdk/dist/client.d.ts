@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources ef02c6fc0488b0fa */
+/* lanyinglog, Apache-2.0, sources a8ea64fb39e608cb */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources ef02c6fc0488b0fa */
+/* lanyinglog, Apache-2.0, sources a8ea64fb39e608cb */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
