@@ -24,7 +24,9 @@ from lanyinglog.log.reader import LogReader
 from lanyinglog.log.scrub import Scrub
 from lanyinglog.log.state_checksum import StateChecksums
 from lanyinglog.log.topic_index.index import TopicIndex
+from lanyinglog.machine.commands import KIND_RULE
 from lanyinglog.machine.purge import Purge
+from lanyinglog.machine.rules import RuleChange
 from lanyinglog.net.address import check_host, parse_address, parse_node_id
 from lanyinglog.raft.status import ReplicaStatus
 from lanyinglog.store.hot_copy import Part
@@ -114,6 +116,12 @@ class LogAdmin:
 
     async def log_set(self, **changes: int | None) -> dict[str, Any]:
         await self._committed(self._driver.core.configure(changes, trio.current_time()))
+        return await self.log_info()
+
+    async def rule_set(self, topics: str, age_s: int | None = None, remove: bool | None = None) -> dict[str, Any]:
+        """Sets or removes the retention rule for ``topics``."""
+        body = RuleChange(topics, age_s, bool(remove)).encode()
+        await self._committed(self._driver.core.command(KIND_RULE, body, trio.current_time()))
         return await self.log_info()
 
     async def topic_purge(self, filter: str, number: int) -> None:

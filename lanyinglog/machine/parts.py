@@ -27,11 +27,13 @@ from lanyinglog.machine.commands import (
     KIND_LOGS,
     KIND_MEMBERS,
     KIND_PURGE,
+    KIND_RULE,
     KIND_SETTINGS,
     KIND_SETTLEMENT,
     KIND_SHORTEN_DELAYED,
     KIND_TRIM,
     KIND_UPKEEP,
+    KIND_WATERMARK,
     MQTT_KINDS,
 )
 from lanyinglog.machine.delayed import DelayedBatches
@@ -49,6 +51,7 @@ from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purges
 from lanyinglog.machine.receipts import Receipts
 from lanyinglog.machine.retention import LogStart
+from lanyinglog.machine.rules import RetentionRules, check_limits
 from lanyinglog.machine.state_part import ApplyContext, Part
 from lanyinglog.machine.tables import BatchChanges, TableChanges
 from lanyinglog.machine.tokens.access import Access
@@ -80,6 +83,7 @@ PARTS: Sequence[tuple[bytes, type[Part], Mapping[int, Callable[[Any, bytes, Appl
     (LOGS_PART, LogTable, {KIND_LOGS: LogTable.change}),
     (b"a", AuditTrail, {KIND_AUDIT: AuditTrail.record}),
     (b"w", Receipts, {KIND_ABORT: Receipts.abort}),
+    (b"x", RetentionRules, {KIND_RULE: RetentionRules.change, KIND_WATERMARK: RetentionRules.expire}),
 )
 """For each part of the state: the prefix of its row keys, and the kinds of commands that change it. A command may
 return a number, which its sender receives instead of a timestamp.
@@ -97,6 +101,9 @@ class StateParts:
         self.log_start: LogStart = self.parts[LogStart]
         self.groups: Groups = self.parts[Groups]
         self.log_start.held_seq = self.groups.held_seq
+        self.rules: RetentionRules = self.parts[RetentionRules]
+        self.rules.limits = lambda: self.log_start.retention
+        self.log_start.check_limits = lambda limits: check_limits(self.rules.rules, limits)
         self.receipts: Receipts = self.parts[Receipts]
         self.delayed: DelayedBatches = self.parts[DelayedBatches]
         self.purges: Purges = self.parts[Purges]
@@ -169,3 +176,9 @@ class StateParts:
             self.mqtt.outbox.forget_removed(self.logs.routes)
         if kind in (KIND_LEVEL, KIND_TRIM) and self.level >= UNLIMITED_TOPICS_SINCE:
             self.purges.expire(self.log_start.first_seq)
+        self._hide_expired()
+
+    def _hide_expired(self) -> None:
+        """Gives the rules to `Purged`, by which all readers skip what is hidden."""
+        if self.purges.purged.rules is not self.rules.rules:
+            self.purges.purged = self.purges.purged.with_rules(self.rules.rules)

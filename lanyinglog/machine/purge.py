@@ -19,6 +19,7 @@ from typing import NamedTuple
 from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
 from lanyinglog.format.levels import UNLIMITED_TOPICS_SINCE
+from lanyinglog.format.retention_rules import NO_RULES, Rules
 from lanyinglog.format.topics import TABLE_PREFIX, check_filter, has_wildcard, matcher
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
@@ -58,21 +59,31 @@ class Purge(NamedTuple):
 
 
 class Purged:
-    """Which messages are purged: ``filters`` maps each filter to the seq up to which it hides them. Immutable, so that
-    threads can read it, and a change shows as another object.
+    """Which messages are hidden from all readers: ``filters`` maps each purge's filter to the seq up to which it hides
+    them, and ``rules`` say which have expired. Immutable, so that threads can read it, and a change shows as another
+    object.
 
     A look-up does not try each filter. It writes the topic in each *shape* that some filter has, which is a pattern of
     wildcards and literal tokens, and looks that up. A purge for each of 100,000 users has one shape.
     """
 
-    def __init__(self, filters: Mapping[str, int] | None = None, shapes: frozenset[str] | None = None) -> None:
+    def __init__(
+        self, filters: Mapping[str, int] | None = None, shapes: frozenset[str] | None = None, rules: Rules = NO_RULES
+    ) -> None:
+        self.rules = rules
         self.filters: Mapping[str, int] = filters or {}
         self._shapes = frozenset(map(_shape, filter(has_wildcard, self.filters))) if shapes is None else shapes
 
     def __bool__(self) -> bool:
-        return bool(self.filters)
+        return bool(self.filters or self.rules.highest)
 
     def seq_of(self, topic: str) -> int:
+        """The seq up to which ``topic`` is purged or has expired, or 0."""
+        if not self.rules.highest:
+            return self.purged_seq_of(topic)
+        return max(self.purged_seq_of(topic), self.rules.watermark_of(topic))
+
+    def purged_seq_of(self, topic: str) -> int:
         """The seq up to which ``topic`` is purged, or 0. No wildcard matches a table."""
         seq = self.filters.get(topic, 0)
         if self._shapes and not topic.startswith(TABLE_PREFIX):
@@ -84,12 +95,15 @@ class Purged:
         return seq
 
     def hides(self, topic: str, seq: int) -> bool:
-        """Whether the message ``seq`` of ``topic`` is purged."""
+        """Whether the message ``seq`` of ``topic`` is purged or has expired."""
         return 0 < seq <= self.seq_of(topic)
 
     def with_filter(self, pattern: str, seq: int) -> Purged:
         shapes = self._shapes | {_shape(pattern)} if has_wildcard(pattern) else self._shapes
-        return Purged({**self.filters, pattern: seq}, shapes)
+        return Purged({**self.filters, pattern: seq}, shapes, self.rules)
+
+    def with_rules(self, rules: Rules) -> Purged:
+        return Purged(self.filters, self._shapes, rules)
 
     def with_changes(self, changes: Mapping[str, int | None]) -> Purged:
         """Returns a copy in which each filter of ``changes`` hides messages up to its seq. None drops a filter. Its
@@ -101,7 +115,7 @@ class Purged:
                 filters.pop(pattern, None)
             else:
                 filters[pattern] = seq
-        return Purged(filters, self._shapes | frozenset(map(_shape, filter(has_wildcard, changes))))
+        return Purged(filters, self._shapes | frozenset(map(_shape, filter(has_wildcard, changes))), self.rules)
 
 
 def _shape(pattern: str) -> str:
@@ -154,7 +168,7 @@ class Purges:
 
     def expire(self, first_seq: int) -> None:
         """Drops the filters that hide nothing in a log that begins at ``first_seq``."""
-        if self._oldest >= first_seq or not self.purged:
+        if self._oldest >= first_seq or not self.purged.filters:
             return
         kept = {pattern: seq for pattern, seq in self.purged.filters.items() if seq >= first_seq}
         self._oldest = min(kept.values(), default=0)

@@ -95,13 +95,17 @@ class LogStart(OneRow):
         self.first_index = self.first_seq = 1
         self.held_seq: Callable[[int], int] = lambda first_seq: SEQ_MAX
         """`groups.Groups.held_seq`."""
+        self.check_limits: Callable[[Retention], None] = lambda limits: None
+        """`rules.check_limits`."""
 
     def configure(self, body: bytes, at: ApplyContext) -> None:
         try:
             changes = check_changes(codec.unpack_map(body))
         except ProtocolError as error:
             raise BadRequest(f"malformed settings command: {error.message}") from error
-        self.retention, self.changed = replace(self.retention, **changes), True
+        limits = replace(self.retention, **changes)
+        self.check_limits(limits)
+        self.retention, self.changed = limits, True
 
     def trim(self, body: bytes, at: ApplyContext) -> None:
         """Applies a trim command. `BadRequest` if the log already begins there or later, by a newer leader's trim."""

@@ -358,6 +358,7 @@ class StateMachine(StateParts):
                 self.parts[part].load(tables.pop(letter, {}))
         if self.level < UNLIMITED_TOPICS_SINCE:
             self.purges.purged = Purged(self.topics.purged_seqs())
+        self._hide_expired()
         if tables:
             raise UnsupportedVersion(
                 f"the log's state has rows of a kind that this version of lanyinglog does not know ({min(tables)!r}):"

@@ -1,0 +1,135 @@
+"""The retention rules of a log and their watermarks (`format.retention_rules`), as a part of the state.
+
+An administrator sets and removes rules. The leader proposes each watermark by its clock, so time enters only through
+that choice. Applying it checks the rule and the holds again, because both may have changed since.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
+from lanyinglog.format import codec
+from lanyinglog.format.retention_rules import NO_RULES, RULES_MAX, Rule, Rules, contains, overlaps
+from lanyinglog.format.topics import check_filter
+from lanyinglog.machine.retention import Retention, check_changes
+from lanyinglog.machine.state_part import ApplyContext, OneRow
+from lanyinglog.wire.fields import SEQ_MAX
+
+
+class RuleChange(NamedTuple):
+    """A request to give ``topics`` the age ``age_s``, or with ``remove`` to take their rule away."""
+
+    topics: str
+    age_s: int | None = None
+    remove: bool = False
+
+    def encode(self) -> bytes:
+        """The body of the command. Raises `BadRequest` or `BadTopic`."""
+        check_filter(self.topics)
+        check_changes({"age_s": self.age_s})
+        if self.remove and self.age_s is not None:
+            raise BadRequest("a rule is either removed or given an age")
+        return codec.pack([self.topics, self.age_s, bool(self.remove)])
+
+
+class Watermark(NamedTuple):
+    """The messages of the rule ``topics``, as of its ``revision``, have expired up to ``seq``, which ends a run."""
+
+    topics: str
+    revision: int
+    seq: int
+
+    def encode(self) -> bytes:
+        if type(self.topics) is not str or type(self.revision) is not int or type(self.seq) is not int:
+            raise BadRequest("a watermark is a filter and two numbers")
+        return codec.pack(list(self))
+
+
+def _decoded(kind: Any, body: bytes) -> Any:
+    """Returns ``body`` as a ``kind``. Raises `BadRequest` for bytes that its ``encode`` does not make."""
+    try:
+        command = kind(*codec.unpack(body))
+        if command.encode() == body:
+            return command
+    except (ProtocolError, BadTopic, TypeError, ValueError, AttributeError) as error:
+        raise BadRequest(f"malformed command for a retention rule: {error}") from error
+    raise BadRequest("malformed command for a retention rule")
+
+
+def check_limits(rules: Rules, limits: Retention) -> None:
+    """Raises `BadRequest` if a log with these ``limits`` can't keep what ``rules`` promise."""
+    for rule in rules:
+        if rule.is_removed:
+            continue
+        if limits.messages is not None:
+            raise BadRequest(
+                f"a log can't have both a limit on messages and a rule, such as that for {rule.topics}: expired"
+                " messages would count towards the limit"
+            )
+        if rule.age_s is not None and limits.age_s is not None and rule.age_s > limits.age_s:
+            raise BadRequest(
+                f"the rule for {rule.topics} would be longer than the log's own age, which removes every topic: leave"
+                " the log without an age, and give that age to the rule for >"
+            )
+
+
+class RetentionRules(OneRow):
+    def __init__(self) -> None:
+        self.rules = NO_RULES
+        self.limits: Callable[[], Retention] = Retention
+        """The log's own limits."""
+        self.held_seq: Callable[[str], int] = lambda topics: SEQ_MAX
+        """The seq from which the messages of the rule with this filter are held."""
+
+    def change(self, body: bytes, at: ApplyContext) -> None:
+        """Applies a `RuleChange`. Repeating it changes nothing."""
+        change: RuleChange = _decoded(RuleChange, body)
+        changed = self._changed_rule(change, at.entry)
+        if changed is not None:
+            rules = self.rules.with_rule(changed)
+            check_limits(rules, self.limits())
+            self.rules, self.changed = rules, True
+
+    def _changed_rule(self, change: RuleChange, revision: int) -> Rule | None:
+        known = self.rules.get(change.topics)
+        if known is not None:
+            if (known.age_s, known.is_removed) == (change.age_s, change.remove):
+                return None
+            return Rule(change.topics, change.age_s, known.watermark, revision, change.remove)
+        if change.remove:
+            return None
+        self._check_new(change.topics)
+        outer = self.rules.around(change.topics)
+        # What has expired under the outer rule must not come back.
+        return Rule(change.topics, change.age_s, 0 if outer is None else outer.watermark, revision)
+
+    def _check_new(self, topics: str) -> None:
+        if len(self.rules) >= RULES_MAX:
+            raise BadRequest(f"a log has at most {RULES_MAX} rules: let one filter cover several topics")
+        for rule in self.rules:
+            is_nested = contains(rule.topics, topics) or contains(topics, rule.topics)
+            if not is_nested and overlaps(rule.topics, topics):
+                raise BadRequest(
+                    f"{topics} and the rule for {rule.topics} share some topics, and neither contains the other, so"
+                    " it would be unclear which decides"
+                )
+
+    def expire(self, body: bytes, at: ApplyContext) -> None:
+        """Applies a `Watermark`."""
+        mark: Watermark = _decoded(Watermark, body)
+        rule = self.rules.get(mark.topics)
+        if rule is None or rule.revision != mark.revision:
+            raise BadRequest(f"the rule for {mark.topics} has changed since its watermark was chosen")
+        if not rule.watermark < mark.seq <= at.last_seq:
+            raise BadRequest(f"a watermark of {mark.seq} for {mark.topics}, which has {rule.watermark}")
+        if mark.seq >= self.held_seq(rule.topics):
+            raise BadRequest(f"a watermark of {mark.seq} for {mark.topics} would remove messages that are held")
+        self.rules, self.changed = self.rules.with_rule(rule._replace(watermark=mark.seq)), True
+
+    def encode(self) -> bytes:
+        return codec.pack([list(rule) for rule in self.rules])
+
+    def decode(self, row: bytes) -> None:
+        self.rules = Rules(Rule(*fields) for fields in codec.unpack(row))
