@@ -21,7 +21,7 @@ class PageEnd(StrEnum):
     """Why a page has no older messages."""
 
     FIRST = "first"  # the log has none that match
-    TRIMMED = "trimmed"  # it has none left, and retention has removed the start of the log
+    TRIMMED = "trimmed"  # it has none left, and retention has removed the start of the log or of a topic
     FULL = "full"  # there is one, but the page has reached its limit in messages or bytes
     SEARCHING = "searching"  # the search has done as much work as one request may
 

@@ -49,6 +49,8 @@ class LogCursor:
     """
 
     guard: CursorGuard | None = None
+    accepted = 0
+    """The seq up to which the reader tolerates that rules have expired its messages (`Rules.check_read`)."""
     _scans = False
 
     def __init__(
@@ -81,7 +83,12 @@ class LogCursor:
         """
         after = self.after
         page = await self.reader.read(
-            after=after, filters=self.filters, messages_max=messages_max, bytes_max=bytes_max, scans=self._scans
+            after=after,
+            filters=self.filters,
+            messages_max=messages_max,
+            bytes_max=bytes_max,
+            scans=self._scans,
+            accepted=self.accepted,
         )
         self._scans = is_dense(page, after)
         if page.through < after:

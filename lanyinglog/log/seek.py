@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TypeVar
 
 from msgspec import structs
@@ -22,18 +23,40 @@ async def with_start_resolved(subscribe: T, reader: ReadableLog) -> T:
     if origin is Origin.TIME:
         seq = await reader.seq_at_time(value)
     elif origin is Origin.LAST:
-        filters = subscribe.filters if isinstance(subscribe, Subscribe) else subscribe.options.get("filters")
-        seq = await reader.seq_of_last(filters or [">"], value) or reader.first_seq
+        given = subscribe.filters if isinstance(subscribe, Subscribe) else subscribe.options.get("filters")
+        filters = given or [">"]
+        seq = await reader.seq_of_last(filters, value) or oldest_seq(reader, filters)
     else:
         return subscribe
     return structs.replace(subscribe, start=Start(Origin.SEQ, seq))
 
 
-def first_wanted(reader: ReadableLog, start: Start) -> int:
-    """The seq at which a resolved ``start`` begins, never before the oldest retained message."""
+def oldest_seq(reader: ReadableLog, filters: Sequence[str]) -> int:
+    """The seq before which retention has removed every message of ``filters``."""
+    return max(reader.first_seq, reader.purged.rules.expiry(filters).floor + 1)
+
+
+def with_expiry_accepted(subscribe: Subscribe, reader: ReadableLog) -> Subscribe:
+    """Lets a subscription from the first or the last N messages accept that older ones have expired: it asks for those
+    that remain. Call it before the start is resolved to a seq.
+    """
+    if subscribe.start.origin not in (Origin.FIRST, Origin.LAST):
+        return subscribe
+    return structs.replace(subscribe, accepted=max(subscribe.accepted or 0, reader.last_seq))
+
+
+def first_wanted(reader: ReadableLog, subscribe: Subscribe) -> int:
+    """The seq at which a subscription with a resolved start begins. That is later than it has asked for only if
+    retention has removed all its messages between the two, and it has not accepted that.
+    """
+    start, filters = subscribe.start, subscribe.filters
     if start.origin is Origin.NEW:
         return reader.last_seq + 1
-    return reader.first_seq if start.origin is Origin.FIRST else max(start.value, reader.first_seq)
+    if start.origin is Origin.FIRST:
+        return oldest_seq(reader, filters)
+    if (subscribe.accepted or 0) >= reader.purged.rules.expiry(filters).ceiling:
+        return max(start.value, reader.first_seq)
+    return max(start.value, oldest_seq(reader, filters))
 
 
 def group_start(reader: ReadableLog, start: Start) -> int:

@@ -12,7 +12,7 @@ import trio
 from lanyinglog.errors import BadRequest, BadTopic, Busy, LanyingError
 from lanyinglog.format.topics import check_filter
 from lanyinglog.log.cursor import check_leader
-from lanyinglog.log.seek import NEEDS_SEEK, first_wanted, with_start_resolved
+from lanyinglog.log.seek import NEEDS_SEEK, first_wanted, with_expiry_accepted, with_start_resolved
 from lanyinglog.log.starts import check_start, may_be_beyond_end
 from lanyinglog.session import authorize, routes
 from lanyinglog.session.interface import ClientSession, SessionPart
@@ -30,6 +30,7 @@ _Asked = TypeVar("_Asked", Subscribe, Work)
 
 
 def subscribe(session: ClientSession, request: int, asked: Subscribe) -> None:
+    asked = with_expiry_accepted(asked, session.context.reader)
     if asked.start.origin is Origin.SEQ and may_be_beyond_end(session.context.reader, asked.start.value):
         _check_room(session, request)
         _start_seek(session, request, asked, _open)
@@ -83,7 +84,10 @@ def _open(session: ClientSession, request: int, subscribe: Subscribe) -> None:
         check_filter(pattern)
     if reader.routes and not routes.are_known(session.wire):
         reader.routes.check_reader(reader.name, subscribe.filters)
-    next_seq = first_wanted(reader, subscribe.start)
+    next_seq = first_wanted(reader, subscribe)
+    is_trimmed = subscribe.start.origin is Origin.SEQ and subscribe.start.value < next_seq
+    if not is_trimmed:
+        reader.purged.rules.check_read(subscribe.filters, after=next_seq - 1, accepted=subscribe.accepted or 0)
     last_seq = reader.last_seq
     if next_seq > last_seq:  # this node has nothing for the subscriber
         check_leader(reader)
@@ -101,7 +105,6 @@ def _open(session: ClientSession, request: int, subscribe: Subscribe) -> None:
     subscription.guard = authorize.guard_of(session.rights, reader, subscribe, subscription.keys)
     session.client.subscriptions[request] = subscription
     session.context.registry.note_subscriptions(session.client)
-    is_trimmed = subscribe.start.origin is Origin.SEQ and subscribe.start.value < next_seq
     session.reply(Subscribed(next_seq, last_seq, is_trimmed or None), request)
     subscription.start(may_read=len(session.client.subscriptions) <= READS_AT_ONCE)
 
