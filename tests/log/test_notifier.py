@@ -115,3 +115,28 @@ async def test_a_page_is_dropped_if_the_log_enters_another_era_during_the_read()
     service.read = read_while_restored
     page = await cursor.read(10, 1_000)
     assert (page.items, page.through, cursor.follow_eras()) == ((), 0, False)
+
+
+async def test_a_cursor_whose_messages_expire_while_others_are_served_gets_no_page() -> None:
+    service = MemoryLogService()
+    cursor, pages = LogCursor(service, ["a"], 0, ()), []
+    woken = trio.Event()
+    async with running(service) as (notifier, _):
+        notifier.on_advance.append(lambda: service.expire("a", 1))
+        notifier.add(cursor, woken.set, lambda _, new: pages.append(new.page(cursor)))
+        fill(service, [batch(1, "a")])
+        await woken.wait()
+    assert (pages, cursor.after) == ([None], 0)
+
+
+async def test_no_cursor_is_moved_past_expired_messages_that_the_scan_does_not_see() -> None:
+    service = MemoryLogService()
+    service.runs_now = lambda after: {}
+    cursor = LogCursor(service, ["a"], 0, ())
+    woken = trio.Event()
+    async with running(service) as (notifier, _):
+        notifier.add(cursor, woken.set)
+        fill(service, [batch(1, "a")])
+        service.expire("a", 1)
+        await woken.wait()
+    assert cursor.after == 0
