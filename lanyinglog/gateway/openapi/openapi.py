@@ -160,7 +160,7 @@ SCHEMAS: Mapping[str, Any] = {
     "StoredMessage": _message({"seq": COUNT, "timestamp": COUNT, "time": TEXT, "topic": TEXT}, log=_LOG),
     "Page": object_of(
         {"messages": array_of(_SHOWN), "after": TEXT, "last_seq": COUNT},
-        lost=object_of({"first_seq": COUNT, "last_seq": COUNT}, message=TEXT, log=_LOG),
+        lost=object_of({"first_seq": COUNT, "last_seq": COUNT}, expired_seq=COUNT, message=TEXT, log=_LOG),
         rewound=object_of({"message": TEXT, "shared": COUNT}, log=_LOG),
         more=FLAG,
         unavailable=array_of(TEXT),

@@ -3,6 +3,9 @@
 A position is a seq and the era in which it was read: ``16@3f2a91c0``. A client that sends it back resumes after it on
 any node, without gaps or duplicates. If part of the log is gone, the client is told which part.
 
+A reader may have accepted that retention rules expire its messages up to some seq (`format.retention_rules`). Until it
+has passed that seq, its position names it too: ``16@3f2a91c0~900``.
+
 Large runs are decoded in a thread, so that they don't block the event loop.
 """
 
@@ -17,16 +20,18 @@ from typing import NamedTuple
 
 import trio
 
-from lanyinglog.errors import BadBatch, BadRequest, Busy, Rewound, Trimmed
+from lanyinglog.errors import BadBatch, BadRequest, Busy, LanyingError, Rewound, Trimmed
 from lanyinglog.format.batch import CODEC_AT, MESSAGES_MAX
 from lanyinglog.format.compression import CODEC_NONE
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, parse_position, shared_with
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.format.results import Item, Page
+from lanyinglog.format.retention_rules import ANY_EXPIRY
 from lanyinglog.gateway.reads.message_json import DECODERS, Json, json_of, messages_in, size_of
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.log.notifier import Notifier
+from lanyinglog.log.seek import oldest_seq
 from lanyinglog.log.starts import check_start, may_be_beyond_end
 from lanyinglog.text.values import parse_time
 from lanyinglog.wire.requests import LAST_MAX, Origin, Start
@@ -67,6 +72,36 @@ def parse_after(text: str) -> Position:
     return parse_position(text)
 
 
+class ReadPosition(NamedTuple):
+    """A `Position`, and the seq up to which its reader has accepted expiry."""
+
+    seq: int
+    eras: Lineage | None
+    accepted: int = 0
+
+    @classmethod
+    def parse(cls, text: str) -> ReadPosition:
+        """Parses a position in one log. Raises `BadRequest`."""
+        position, accepted = split_accepted(text)
+        return cls(*parse_after(position), accepted)
+
+    def __str__(self) -> str:
+        text = str(self.seq)
+        if self.eras:
+            text += f"@{self.eras[-1]}"
+        if self.accepted > self.seq:
+            text += f"~{self.accepted}"
+        return text
+
+
+def split_accepted(text: str) -> tuple[str, int]:
+    """Splits a position in one log into the text before its accepted seq, and that seq or 0."""
+    position, _, accepted = text.rpartition("~")
+    if position and re.fullmatch(r"[0-9]{1,18}", accepted):
+        return position, int(accepted)
+    return text, 0
+
+
 class ReaderEvent(NamedTuple):
     """A message or notice for a reader, as JSON. ``name`` is empty for a message, else that of the notice."""
 
@@ -79,7 +114,7 @@ class ReaderEvent(NamedTuple):
 class HttpCursor(LogCursor):
     """A reader's position in the log. It starts after ``last`` if that is given, and otherwise at ``start``.
 
-    It reads no message beyond ``until``.
+    It reads no message beyond ``until``. It is not told of messages up to the seq ``accepted`` that a rule has expired.
     """
 
     def __init__(
@@ -89,17 +124,30 @@ class HttpCursor(LogCursor):
         start: str | int,
         last: Position | None,
         until: int | None = None,
+        accepted: int = 0,
     ) -> None:
-        if last is None:
-            before = {"new": reader.last_seq, "first": reader.first_seq - 1}
-            last = (before[start] if isinstance(start, str) else start - 1), None
-        after, known = last
+        if last is not None:
+            after, known = last
+        elif isinstance(start, int):
+            after, known = start - 1, None
+        elif start == "first":
+            after, known = oldest_seq(reader, filters) - 1, None
+        else:
+            after, known = reader.last_seq, None
         super().__init__(reader, filters, after, reader.announced_eras)
+        self.accepted = accepted
         self._until = until
         self._shared = shared_with(known, self.eras)
         self._rewound: Rewound | None = None  # until the reader is told
-        if self._shared is not None and after > self._shared:
-            self._rewound = Rewound.of(after, self._shared)
+        if self._shared is not None and after:  # a position before the first message has no era
+            self._limit_accepted(self._shared)
+            if after > self._shared:
+                self._rewound = Rewound.of(after, self._shared)
+
+    def _limit_accepted(self, shared: int) -> None:
+        """Withdraws the acceptance of seqs after ``shared``, which a restore has given to other messages."""
+        if self.accepted != ANY_EXPIRY:
+            self.accepted = min(self.accepted, shared)
 
     @property
     def needs_start_check(self) -> bool:
@@ -116,7 +164,21 @@ class HttpCursor(LogCursor):
     @property
     def position(self) -> str:
         """The current position, as a client sends it back to resume."""
-        return f"{self.after}{self._era if self.after else ''}"
+        eras = self.eras if self.after else ()
+        return str(ReadPosition(self.after, eras, self._accepted_in_positions()))
+
+    def _accepted_in_positions(self) -> int:
+        """The accepted seq that the reader must send back, or 0 if it can't matter or the request says it."""
+        if self.accepted <= self.after or self.accepted == ANY_EXPIRY:
+            return 0
+        rules = self.reader.purged.rules
+        if not rules:
+            return 0
+        for topics in rules.concerning(self.filters):
+            rule = None if topics is None else rules.get(topics)
+            if rule is not None and (rule.watermark > self.after or rules.age_of(rule) is not None):
+                return self.accepted
+        return 0
 
     @property
     def _era(self) -> str:
@@ -140,10 +202,10 @@ class HttpCursor(LogCursor):
         Raises `Busy` or `CorruptEntry` if this node can't serve them yet; another node may.
         """
         before, events = self.after, await self._take(messages_max, bytes_max)
-        if self._until is None or self.after <= self._until or (events and events[0].name):
+        if self._until is None or self.after <= self._until or (events and events[-1].name):
             return events
         self.after = max(before, self._until)
-        return [event for event in events if parse_after(event.position)[0] <= self._until]
+        return [event for event in events if ReadPosition.parse(event.position).seq <= self._until]
 
     async def _take(self, messages_max: int, bytes_max: int) -> list[ReaderEvent]:
         if self._shared is None or not self.follow_eras():
@@ -151,19 +213,48 @@ class HttpCursor(LogCursor):
         if self._rewound is not None:
             rewound, self._rewound = self._rewound, None
             self.after = rewound.shared
+            self._limit_accepted(rewound.shared)
             return [self._notice("rewound", message=rewound.message, shared=rewound.shared)]
         await trio.lowlevel.checkpoint()  # reads from memory never yield to other tasks
         try:
-            page = await self.read(min(messages_max, READ_AT_ONCE), bytes_max)
-        except Trimmed:
-            lost, self.after = self.after + 1, self.reader.first_seq - 1
+            return await self._read_events(messages_max, bytes_max)
+        except Trimmed as error:
+            if error.hint is None:
+                return await self._take_remaining(messages_max, bytes_max)
+            lost = self.after + 1
+            self.after = max(int(error.hint), oldest_seq(self.reader, self.filters)) - 1
             return [self._notice("lost", first_seq=lost, last_seq=self.after)]
+
+    async def _take_remaining(self, messages_max: int, bytes_max: int) -> list[ReaderEvent]:
+        """Reports that some of the reader's topics have expired, and goes on with the messages that remain.
+
+        The notice's range is empty, so that no reader jumps. Messages follow it at once, or one that resumes at a bare
+        seq would get nothing but this notice.
+        """
+        after = self.after
+        self.accepted = self.reader.purged.rules.expiry(self.filters).ceiling
+        notice = self._notice("lost", first_seq=after + 1, last_seq=after, expired_seq=self.accepted)
+        try:
+            events = await self._read_events(messages_max, bytes_max)
+        except LanyingError:
+            return [notice]  # the next call meets the error again
+        if events and events[0].name:  # a page has one notice at most
+            self.after = after
+            return [notice]
+        return [notice, *events]
+
+    async def _read_events(self, messages_max: int, bytes_max: int) -> list[ReaderEvent]:
+        """Reads and encodes the next messages, and moves past them. Raises `Trimmed`."""
+        page = await self.read(min(messages_max, READ_AT_ONCE), bytes_max)
         if not page.items:
             self.after = page.through
             return []
+        accepted = self._accepted_in_positions()
         encode = partial(_encode, page, self.after, self.reader.name, self._era, messages_max, bytes_max)
         is_small = all(map(_is_small, page.items)) and page.bytes <= SMALL_BYTES
         events, self.after = encode() if is_small else await trio.to_thread.run_sync(encode, limiter=DECODERS)
+        if accepted:
+            return [_with_accepted(event, accepted) for event in events]
         return events
 
     def _notice(self, name: str, **row: object) -> ReaderEvent:
@@ -175,6 +266,12 @@ def wake_http_readers(notifier: Notifier) -> None:
     for cursor in notifier.cursors():
         if isinstance(cursor, HttpCursor):
             notifier.wake(cursor)
+
+
+def _with_accepted(event: ReaderEvent, accepted: int) -> ReaderEvent:
+    if int(event.position.partition("@")[0]) >= accepted:
+        return event
+    return event._replace(position=f"{event.position}~{accepted}")
 
 
 def _notice_json(row: dict[str, object], log: str) -> bytes:

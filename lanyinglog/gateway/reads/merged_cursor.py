@@ -24,7 +24,7 @@ from lanyinglog.errors import LanyingError, NoLeader, UnknownLog
 from lanyinglog.format.batch import MESSAGES_MAX
 from lanyinglog.format.positions import format_positions
 from lanyinglog.format.routes import MAIN
-from lanyinglog.gateway.reads.cursor import PORTION_BYTES, HttpCursor, ReaderEvent, parse_after, parse_start
+from lanyinglog.gateway.reads.cursor import PORTION_BYTES, HttpCursor, ReaderEvent, ReadPosition, parse_start
 from lanyinglog.gateway.reads.starts import (
     Begin,
     Begins,
@@ -202,8 +202,12 @@ class MergedCursor:
 
     def _merge(self, messages_max: int, *, with_positions: bool) -> list[ReaderEvent]:
         taken: list[ReaderEvent] = []
+        has_notice = False
         ready = [source for source in self._sources.values() if source.events]
         for _, log, event in heapq.merge(*(source.portion() for source in ready), key=lambda entry: entry[0]):
+            if event.name and has_notice:
+                break
+            has_notice = has_notice or bool(event.name)
             source = self._sources[log]
             source.position = source.events.popleft().position
             if not source.events:
@@ -214,7 +218,7 @@ class MergedCursor:
                 taken.append(event._replace(position=self.position))
             else:
                 taken.append(event)
-            if event.name or len(taken) >= messages_max:
+            if (event.name and not source.events) or len(taken) >= messages_max:
                 break
         return taken
 
@@ -268,7 +272,7 @@ class MergedCursor:
                 except LanyingError as error:
                     source.error = NoLeader(f"the log {log} is unavailable: {error.message}")
                     if source.cursor is not None:  # a new one learns the log's eras anew
-                        source.cursor, source.begin = None, parse_after(source.position)
+                        source.cursor, source.begin = None, ReadPosition.parse(source.position)
                     source.down_since = min(source.down_since, trio.current_time())
                     self._changed.unpark_all()
                 await trio.sleep(RETRY_S)
@@ -307,8 +311,8 @@ class MergedCursor:
         if self._to_last:
             until = await newest_seq(request, source.log)
         await request.context.own_writes.wait_to_read(reader)
-        if isinstance(begin, tuple):
-            known, eras = begin[1], reader.announced_eras
+        if isinstance(begin, ReadPosition):
+            known, eras = begin.eras, reader.announced_eras
             if source.log != MAIN and known and eras and known[-1].id not in {era.id for era in eras}:
                 self._lose(source.log, "was removed and created again")
             return await open_cursor(request, reader, begin, until)

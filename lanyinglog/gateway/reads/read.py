@@ -23,6 +23,7 @@ from lanyinglog.gateway.reads.merged_cursor import merged_cursor
 from lanyinglog.gateway.reads.message_json import DECODERS, Json, size_of, with_commas
 from lanyinglog.gateway.reads.starts import (
     LOG,
+    SKIP_EXPIRED,
     Begins,
     check_current,
     check_exists,
@@ -58,7 +59,9 @@ def from_parameter(default: str) -> Parameter:
 
 
 POSITION = {"type": "string", "pattern": "^([0-9]{1,18}|[1-9][0-9]{0,17}@[0-9a-f]{8})$"}
+_RESUMED = {"type": "string", "pattern": POSITION["pattern"].removesuffix("$") + "(~[0-9]{1,18})?$"}
 _NAMED = {"type": "string", "pattern": f"^{LOG_PATTERN}:[0-9a-z@,:.-]+$"}
+_NAMED_RESUMED = {"type": "string", "pattern": f"^{LOG_PATTERN}:[0-9a-z@,:.~-]+$"}
 FROM = replace(
     from_parameter("first"),
     text=f"Start position: {POSITIONS} For several logs, also a seq in each: main:17,quotes:4. Default: first.",
@@ -78,12 +81,13 @@ AFTER = Parameter(
     "after",
     "Resume from the after value of the previous response. Overrides from.",
     parse_resume,
-    {"anyOf": [POSITION, _NAMED]},
+    {"anyOf": [_RESUMED, _NAMED_RESUMED]},
 )
 MESSAGES = (
     FILTER,
     FROM,
     AFTER,
+    SKIP_EXPIRED,
     LOG,
     MIN_SEQ,
     number("count", "Maximum number of messages to return.", least=1, most=COUNT_MAX, default=100, whole=True),
@@ -113,7 +117,8 @@ async def messages(request: Request) -> Response | None:
         events += more
         size += sum(size_of(event.json) for event in more)
         left_s = values["wait"] + began - trio.current_time()
-        if left_s <= -SEARCH_S_MAX or (events and (events[-1].name or cursor.at_end)):
+        has_notice = bool(more and more[0].name)
+        if left_s <= -SEARCH_S_MAX or has_notice or (events and cursor.at_end):
             break
         if logs_to_read(request) != (MAIN,):
             break  # the next request reads the new log too

@@ -32,13 +32,14 @@ from lanyinglog.errors import BadRequest, Busy, CorruptEntry, Forbidden, Lanying
 from lanyinglog.format.routes import MAIN
 from lanyinglog.gateway.http.headers import preferred, weights
 from lanyinglog.gateway.http.responses import LINES, Refused, Response, status_of
-from lanyinglog.gateway.reads.cursor import HttpCursor, ReaderEvent, parse_after
+from lanyinglog.gateway.reads.cursor import HttpCursor, ReaderEvent, ReadPosition
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
 from lanyinglog.gateway.reads.merged_cursor import MergedCursor, merged_cursor
 from lanyinglog.gateway.reads.message_json import Json
 from lanyinglog.gateway.reads.read import AFTER, FILTER, FROM, send_json
 from lanyinglog.gateway.reads.starts import (
     LOG,
+    SKIP_EXPIRED,
     find_begins,
     from_first_message,
     logs_to_read,
@@ -86,6 +87,7 @@ STREAM = (
     replace(FROM, text=FROM.text.replace("Default: first", "Default: new, or first with until")),
     replace(AFTER, text="Like Last-Event-ID, for clients that can't set headers."),
     _UNTIL,
+    SKIP_EXPIRED,
     LOG,
     MIN_SEQ,
     KEEPALIVES,
@@ -158,7 +160,7 @@ async def stream(request: Request) -> Response | None:
         head = []
         begins = {log: from_first_message(log) for log in logs_to_read(request)}
         if MAIN in begins:
-            begins[MAIN] = parse_after(cursor.position)
+            begins[MAIN] = ReadPosition.parse(cursor.position)
     async with merged_cursor(request, begins, to_last=to_last) as merged:
         if head:
             await merged.start()

@@ -86,7 +86,7 @@ async function logOf(filter, preferred) {
 async function showPage(source, { at, seq, before }, lost) {
   const values = shown
   write($("refusal"), t`Searching`)
-  const page = await askPage("messages", { ...source, count: SHOWN, ...(before ? { before } : { from: at ?? seq }) }, { timeout: READ_TIMEOUT_MS })
+  const page = await askPage("messages", { ...source, count: SHOWN, ...(before ? { before } : { from: at ?? seq, skip_expired: true }) }, { timeout: READ_TIMEOUT_MS })
   if (shown !== values) return
   write($("refusal"), page.detail)
   setLink($("follow"), addressOf("messages", source))

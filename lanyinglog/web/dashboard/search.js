@@ -43,7 +43,7 @@ export async function search(source, { text = "", at, seq, until }) {
     hasLost = true
   }
   while (!isComplete && list.childElementCount < SHOWN) {
-    const page = await request("messages", { ...source, ...position, count: PAGE_MESSAGES }, { timeout: READ_TIMEOUT_MS, signal: mine.signal })
+    const page = await request("messages", { ...source, ...position, skip_expired: true, count: PAGE_MESSAGES }, { timeout: READ_TIMEOUT_MS, signal: mine.signal })
     if (running !== mine) return
     if (mine.signal.aborted) break
     write($("refusal"), page.detail ?? page.rewound?.message)

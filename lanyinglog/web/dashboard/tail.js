@@ -53,7 +53,7 @@ function stop() {
 /** Follows the log until the stream ends. The next poll reconnects. */
 async function follow() {
   const mine = (source = new AbortController())
-  const address = `v1/stream?${new URLSearchParams({ filter: tail.filter, from: after ? after + 1 : -SHOWN, ...inLog(tail.log) })}`
+  const address = `v1/stream?${new URLSearchParams({ filter: tail.filter, from: after ? after + 1 : -SHOWN, skip_expired: true, ...inLog(tail.log) })}`
   const more = { headers: { ...headers, ...(lastEventId && { "last-event-id": lastEventId }) }, signal: mine.signal, cache: "no-store" }
   const answer = await fetch(address, more).catch(() => null)
   if (answer?.ok) await readEvents(answer.body.pipeThrough(new TextDecoderStream()).getReader(), mine)
