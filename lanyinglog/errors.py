@@ -333,10 +333,14 @@ class ShuttingDown(_Definite, LanyingError):
 
 # ----------------------------------------------------------- what is stored is damaged or gone
 class Trimmed(_Definite, LanyingError):
-    """Retention has removed the requested message. ``hint`` is the oldest available seq, in decimal."""
+    """Retention has removed the requested message. ``hint`` is the oldest available seq, in decimal. There is no hint
+    if only some of the reader's topics have expired, because it would jump over the messages of the others.
+    """
 
     code = "trimmed"
-    advice = "resume at the log's oldest message; raise retention (log set) or consume faster"
+    advice = (
+        "resume at the hint, or without one in place with skip_expired; raise retention (log set) or consume faster"
+    )
 
 
 class Rewound(_Definite, LanyingError):

@@ -40,7 +40,7 @@ class HistoryPage:
     more: bool
     """False if the log has no older matching message."""
     trimmed: bool
-    """Whether `more` is False because retention has removed the start of the log."""
+    """Whether `more` is False because retention has removed older messages."""
 
 
 class _HistoryReader(PipelinedReads[HistoryRequest | CountRequest, HistoryPage | Sequence[int]]):

@@ -206,7 +206,7 @@ class Subscribed(WireMessage, frozen=True):
     """The subscription starts at message ``next_seq``. ``last_seq`` is the newest committed one at that time.
 
     If retention has removed messages from the requested seq or time on, ``trimmed`` is true, and ``next_seq`` is the
-    oldest that remains.
+    seq from which some remain.
     """
 
     KIND, NAME = 67, "subscribed"

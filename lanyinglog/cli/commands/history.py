@@ -39,7 +39,7 @@ def history(filters: tuple[str, ...], limit: int, before: str | None, client: Cl
     if page.more:
         output.note(f"for older messages: --before {page.before}")
     elif page.trimmed:
-        output.note("retention has removed the log's older messages")
+        output.note("retention has removed older messages")
     elif not messages:
         output.note(f"no messages for {' or '.join(filters)}")
 

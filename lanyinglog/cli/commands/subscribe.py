@@ -88,6 +88,9 @@ def _check_filters(context: click.Context, param: click.Parameter, value: tuple[
     help="End position; last is the newest message at startup. Messages from TIME on are left out.",
 )
 @option("--count", type=Count(1), help="Exit after this many messages.")
+@option(
+    "--skip-expired", is_flag=True, help="Leave out the messages that a retention rule has expired, instead of failing."
+)
 @click.option(
     "--last-seq-file",
     type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
@@ -113,6 +116,7 @@ def subscribe(
     start: str | None,
     until: str | int | datetime | None,
     count: int | None,
+    skip_expired: bool,
     last_seq_file: Path | None,
     group: str | None,
     mode: str | None,
@@ -140,6 +144,7 @@ def subscribe(
     if group is not None:
         if until is not None or "start" not in position:
             raise ConfigError("with --group, --from must be first, new, a seq or -N, and --until is not allowed")
+        warn_if_typed("skip_expired", "a group always goes on with the messages that remain")
         warn_if_typed("zone", "a group's messages always come from the leader")
         with (
             ended_by_sigterm(),  # printed messages are acknowledged before exiting
@@ -153,7 +158,7 @@ def subscribe(
     with (
         connect(zone=zone, log=log) as client,
         _advising_on_retention(),
-        client.subscribe(list(filters), until=until, **position) as subscription,
+        client.subscribe(list(filters), until=until, skip_expired=skip_expired, **position) as subscription,
     ):
         if last_seq_file is not None and len(subscription.logs) > 1:
             logs = in_words(subscription.logs)
@@ -169,6 +174,10 @@ def subscribe(
             if sys.stderr.isatty():
                 place = subscription.place_of(*interrupt.args) if interrupt.args else subscription.place
                 output.note(f"\nto resume: --from {place}")
+            raise
+        except Trimmed as error:
+            if error.hint is None:  # the command's own start may mean a later message by now
+                error.advice = f"to go on with those that remain: --from {subscription.place} --skip-expired"
             raise
         except UnknownLog as removal:
             removal.advice = _after_removal(subscription, log)
@@ -189,7 +198,10 @@ def _advising_on_retention() -> Iterator[None]:
     try:
         yield
     except Trimmed as error:
-        error.advice = f"to go on at the oldest message: --from {error.hint or 'first'}; log set raises retention"
+        if error.hint is not None:
+            error.advice = f"to go on at the oldest message: --from {error.hint}; log set raises retention"
+        elif error.advice == Trimmed.advice:
+            error.advice = "to get those that remain, add --skip-expired"
         raise
 
 

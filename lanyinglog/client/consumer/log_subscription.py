@@ -273,6 +273,7 @@ class LogSubscription:
             self._servers.log,
             cursor.key_prefix,
             self._push_bytes,
+            accepted=cursor.accepted or None,
         )
         slot.send(message)
         slot.shared.watcher.give_up_within(self._timeout)

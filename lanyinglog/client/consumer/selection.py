@@ -27,7 +27,10 @@ class Selection:
         start_timestamp: int | None = None,
         until: str | int | datetime | None = None,
         log: str | None = None,
+        *,
+        skip_expired: bool = False,
     ) -> None:
+        self._skip_expired = skip_expired
         self.log = log
         self._start, self._positions = _parse(start, start_timestamp)
         self._has_positions = bool(self._positions)
@@ -82,7 +85,15 @@ class Selection:
     def _cursor(self, log: str, start: Start, lineage: Lineage) -> Cursor:
         if log == MAIN and self._has_positions and log not in self._positions:
             start = Start(Origin.FIRST)  # the log that had these topics was removed
-        return Cursor(self._filters, start, until=self.until, before=self._before, lineage=lineage, log=log)
+        return Cursor(
+            self._filters,
+            start,
+            until=self.until,
+            before=self._before,
+            lineage=lineage,
+            log=log,
+            skip_expired=self._skip_expired,
+        )
 
 
 def _parse(start: StartAt, start_timestamp: int | None) -> tuple[Start, dict[str, tuple[Start, Lineage]]]:

@@ -277,7 +277,8 @@ class Subscription(AsyncWithOnly):
 
         - `Unavailable`: no node could serve for ``timeout``. You may call again.
         - `Trimmed`: retention has removed the next message, or any since the ``start`` time. A new subscription can
-          start at the seq in ``hint``.
+          start at the seq in ``hint``. Without a hint, only some topics have expired: start at `place`, with
+          ``skip_expired``.
         - `Rewound`: the log was restored and differs from what was read. Call again to continue after the last message
           that is unchanged.
         - `UnknownLog`: one of its logs was removed. Call again to continue with the logs that have its topics now.

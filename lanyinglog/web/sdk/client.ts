@@ -411,7 +411,7 @@ export class Client {
    * it gets all that this client publishes after this call, and all that others publish after `ready`.
    */
   subscribe(filter: string | string[] = ">", options: SubscribeOptions = {}): Subscription {
-    checkOptions(options, "start until remember storage timeout")
+    checkOptions(options, "start until skipExpired remember storage timeout")
     return new Subscription(this._logs, filter, { storage: this._storage, ...options }, this._timeout, this._only)
   }
 

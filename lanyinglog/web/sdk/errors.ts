@@ -7,7 +7,10 @@ export class LanyingError extends Error {
     readonly code: string,
     message: string,
     readonly outcome: Outcome = "definite",
-    /** Where to continue: a seq for `trimmed`, the leader's address for `not_leader`. */
+    /**
+     * Where to continue: the leader's address for `not_leader`, or a seq for `trimmed` unless only some of the topics
+     * have expired.
+     */
     readonly hint: string | null = null,
   ) {
     super(message)

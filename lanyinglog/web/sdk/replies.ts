@@ -102,7 +102,7 @@ export class Requester {
     if (/[*>]/.test(topic) || this._topics.size >= REPLY_TOPICS_MAX)
       throw badRequest(`a client has up to ${REPLY_TOPICS_MAX} reply topics, without wildcards`)
     // It has no timeout, because each request has its own.
-    const replies = new Subscription(this._logs, filters, { start: "new" }, Infinity)
+    const replies = new Subscription(this._logs, filters, { start: "new", skipExpired: true }, Infinity)
     const listening: [Promise<void>, Awaited] = [replies.ready(), new Map()]
     this._topics.set(topic, listening)
     void this._receive(topic, replies, ...listening)

@@ -15,6 +15,8 @@ const TAKE_MESSAGES = 4_096
 const TAKE_BYTES = 1 << 20
 /** The largest count in a start such as -50. */
 const LAST_MAX = 10_000
+/** As `accepted`: the reader takes the messages that remain, whatever has expired. */
+export const ANY_EXPIRY = Number.MAX_SAFE_INTEGER
 
 /** A start position: `first`, `new`, a seq, -50 for the last 50 messages, a `place` like `16@3f2a91c0`, or a time. */
 export type StartOption = "first" | "new" | number | string | Date
@@ -83,6 +85,8 @@ export class Cursor {
   before: bigint | undefined
   /** For the topic of a table: only the changes to keys that begin with this. */
   keyPrefix: string | undefined
+  /** The seq up to which retention rules may expire its messages without an error. */
+  accepted = 0
   private _lineage: Lineage | null
   private _since: bigint | null
   private _begun = false
@@ -141,6 +145,7 @@ export class Cursor {
     const shared = sharedWith(known, lineage)
     if (shared === null) return false
     this._lineage = lineage.length ? lineage : (this._lineage ?? [])
+    this._limitAccepted(shared)
     if (this.endsWithLog) this.until = Math.min(this.until!, shared) // a restored log lacks the later messages
     const start = this.start
     const read = "seq" in start ? start.seq - 1 : 0
@@ -153,13 +158,19 @@ export class Cursor {
 
   /** Moves back to just after the seq `shared`. */
   rewind(shared: number): void {
+    this._limitAccepted(shared)
     if (this.endsWithLog) this.until = Math.min(this.until!, shared)
     if (this.through === null) this._first = { seq: shared + 1 }
     else this.through = shared
     this._pushes = []
   }
 
-  subscribed(nextSeq: number, isTrimmed = false): void {
+  /** Withdraws the acceptance of seqs after `shared`, which a restore has given to other messages. */
+  private _limitAccepted(shared: number): void {
+    if (this.accepted !== ANY_EXPIRY) this.accepted = Math.min(this.accepted, shared)
+  }
+
+  subscribed(nextSeq: number, isTrimmed = false, lastSeq = 0): void {
     this._pushes = []
     const start = this.start
     if ("seq" in start) {
@@ -169,9 +180,9 @@ export class Cursor {
         throw new LanyingError("trimmed", gone, "definite", String(nextSeq))
       }
     } else if (isTrimmed && "time" in start) {
-      const gone = `some messages since the start time are no longer retained: the log begins at ${nextSeq}`
+      const gone = `some messages since the start time are no longer retained: its topics begin at ${nextSeq}`
       throw new LanyingError("trimmed", gone, "definite", String(nextSeq))
-    }
+    } else if ("first" in start || "last" in start) this.accepted = Math.max(this.accepted, lastSeq)
     this.through = this._pushedThrough = nextSeq - 1
     this._purged = 0
   }

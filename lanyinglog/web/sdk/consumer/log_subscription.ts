@@ -41,6 +41,8 @@ export class LogSubscription {
   private _failure: unknown = null
   /** Why the node has ended the subscription. It is thrown after the messages that came before it. */
   private _forbidden: unknown = null
+  /** Whether the user was told that some of its topics have expired, and the cursor has yet to accept that. */
+  private _mustAccept = false
   private _isPaused = false
   private _isFilling = false
   private _placeholder: Canceller | undefined
@@ -240,6 +242,11 @@ export class LogSubscription {
    * timeout.
    */
   private async _connect(): Promise<void> {
+    if (this._mustAccept) {
+      const { last_seq } = await this._servers.ask(Kind.newest, {}, this._timeout, undefined, () => !this._isClosed)
+      this._cursor.accepted = last_seq as number
+      this._mustAccept = false
+    }
     const deadline = (this._deadline ||= now() + this._timeout)
     const wanted = () => !this._isClosed && now() < deadline
     const { pool, tokens } = this._servers
@@ -278,7 +285,9 @@ export class LogSubscription {
     if (!isPermanent(error)) return false
     if (error.code === "trimmed") {
       if (this._cursor.restartAtOldest()) return false
-      this._cursor.beginAt(Number(error.hint))
+      // Without a hint, other topics still have messages here, so the cursor stays.
+      if (error.hint) this._cursor.beginAt(Number(error.hint))
+      else this._mustAccept = true
     }
     if (error.code === "rewound") this._cursor.rewind(Number(error.hint)) // a node has refused a start beyond the end
     this._onMove()
@@ -289,6 +298,7 @@ export class LogSubscription {
     if (IS_MINI) hold(conn)
     if (!this._cursor.joins(conn.lineage)) throw new Error(`${conn.address} is behind`)
     const { filters, start, keyPrefix } = this._cursor
+    const accepted = this._cursor.accepted || undefined
     const credit = { credit_messages: CREDIT_MESSAGES, credit_bytes: CREDIT_BYTES }
     const pushBytes = conn.link._wantsSmallFrames ? FRAME_BYTES : undefined
     const rests = this._servers.isWeb && this._cursor.until === null && !this._toLast
@@ -308,7 +318,7 @@ export class LogSubscription {
       this._openedAt = this._creditedAt = now()
       this._request = conn.request(
         Kind.subscribe,
-        { log: this._servers.log, filters, start, key_prefix: keyPrefix, ...pacing, ...credit },
+        { log: this._servers.log, filters, start, key_prefix: keyPrefix, accepted, ...pacing, ...credit },
         answer,
       )
     })
@@ -316,7 +326,8 @@ export class LogSubscription {
 
   private _onFrame(frame: Frame): void {
     if (frame.kind === Kind.subscribed) {
-      this._cursor.subscribed(frame.header.next_seq as number, !!frame.header.trimmed)
+      const { next_seq, trimmed, last_seq } = frame.header
+      this._cursor.subscribed(next_seq as number, !!trimmed, last_seq as number)
       this._isServed = this.hasBegun = true
       return
     }

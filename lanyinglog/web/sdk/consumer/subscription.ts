@@ -5,7 +5,7 @@
  * from its first message. One that is removed is reported once, and the next loop continues without it.
  */
 import { type Message, checkFilter } from "../batch.js"
-import { Cursor, type StartOption, parseStart } from "./cursor.js"
+import { ANY_EXPIRY, Cursor, type StartOption, parseStart } from "./cursor.js"
 import { nextTurn } from "../network/backoff.js"
 import { type Servers, isPermanent } from "../network/discovery.js"
 import { type LanyingError, badRequest, warn } from "../errors.js"
@@ -25,6 +25,8 @@ export interface SubscribeOptions {
   start?: StartOption
   /** The last seq to return, or `last` for the newest message when the subscription opens. */
   until?: number | "last" | Date
+  /** Leaves out the messages that a retention rule has expired, instead of throwing `trimmed`. */
+  skipExpired?: boolean
   /** Saves the position under this name, for these filters and this user. After a reload it overrides `start`. */
   remember?: string
   /** Where `remember` saves it, if not in the client's storage. */
@@ -173,6 +175,7 @@ export class Subscription implements AsyncIterableIterator<Message> {
     )
     const cursor = new Cursor(this._filters, start, typeof until === "number" ? until : null, lineage)
     if (until instanceof Date) cursor.before = BigInt(+until) * BigInt(1e6)
+    if (this._options.skipExpired) cursor.accepted = ANY_EXPIRY
     const servers = this._logs._serversOf(log)
     const toLast = until === "last" || until instanceof Date
     const seqOfNew = (lastSeq: number, wanted: () => boolean) =>

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a8ea64fb39e608cb */
+/* lanyinglog, Apache-2.0, sources a23d4791483c2f0b */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

@@ -4,10 +4,16 @@ export type Outcome = "definite" | "unknown";
 export declare class LanyingError extends Error {
     readonly code: string;
     readonly outcome: Outcome;
-    /** Where to continue: a seq for `trimmed`, the leader's address for `not_leader`. */
+    /**
+     * Where to continue: the leader's address for `not_leader`, or a seq for `trimmed` unless only some of the topics
+     * have expired.
+     */
     readonly hint: string | null;
     constructor(code: string, message: string, outcome?: Outcome, 
-    /** Where to continue: a seq for `trimmed`, the leader's address for `not_leader`. */
+    /**
+     * Where to continue: the leader's address for `not_leader`, or a seq for `trimmed` unless only some of the topics
+     * have expired.
+     */
     hint?: string | null);
 }
 /** Logs an error that would otherwise be invisible, because a page retries forever. */

@@ -11,7 +11,7 @@ export interface HistoryPage {
     next: string;
     /** Whether older matching messages may follow. False if the log has none. */
     more: boolean;
-    /** Whether `more` is false because retention has removed the start of the log. */
+    /** Whether `more` is false because retention has removed older messages. */
     trimmed: boolean;
 }
 export interface HistoryOptions {

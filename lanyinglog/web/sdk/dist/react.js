@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a8ea64fb39e608cb */
+/* lanyinglog, Apache-2.0, sources a23d4791483c2f0b */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

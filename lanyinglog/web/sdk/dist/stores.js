@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a8ea64fb39e608cb */
+/* lanyinglog, Apache-2.0, sources a23d4791483c2f0b */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
@@ -1218,7 +1218,7 @@ var RoomStore = class extends FeedStore {
     this._reading = { client, scope, isLoadingOlder: false };
     this._setError(null);
     this._loadUnread();
-    const subscription = client.subscribe(filter, { start: page.next, timeout: Infinity });
+    const subscription = client.subscribe(filter, { start: page.next, skipExpired: true, timeout: Infinity });
     scope.onEnd(() => subscription.close());
     try {
       for (var iter = __forAwait(subscription.batches()), more, temp, error; more = !(temp = await iter.next()).done; more = false) {

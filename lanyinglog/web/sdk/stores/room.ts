@@ -106,7 +106,7 @@ export class RoomStore extends FeedStore<RoomSnapshot> {
     this._reading = { client, scope, isLoadingOlder: false }
     this._setError(null)
     this._loadUnread()
-    const subscription = client.subscribe(filter, { start: page.next, timeout: Infinity })
+    const subscription = client.subscribe(filter, { start: page.next, skipExpired: true, timeout: Infinity })
     scope.onEnd(() => subscription.close())
     for await (const messages of subscription.batches()) {
       timeline.append(messages)

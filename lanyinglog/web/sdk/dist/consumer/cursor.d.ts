@@ -7,6 +7,8 @@
 import { type Message } from "../batch.js";
 import { type Frame } from "../codec.js";
 import { type Lineage } from "../lineage.js";
+/** As `accepted`: the reader takes the messages that remain, whatever has expired. */
+export declare const ANY_EXPIRY: number;
 /** A start position: `first`, `new`, a seq, -50 for the last 50 messages, a `place` like `16@3f2a91c0`, or a time. */
 export type StartOption = "first" | "new" | number | string | Date;
 export type Start = {
@@ -46,6 +48,8 @@ export declare class Cursor {
     before: bigint | undefined;
     /** For the topic of a table: only the changes to keys that begin with this. */
     keyPrefix: string | undefined;
+    /** The seq up to which retention rules may expire its messages without an error. */
+    accepted: number;
     private _lineage;
     private _since;
     private _begun;
@@ -69,7 +73,9 @@ export declare class Cursor {
     joins(lineage: Lineage): boolean;
     /** Moves back to just after the seq `shared`. */
     rewind(shared: number): void;
-    subscribed(nextSeq: number, isTrimmed?: boolean): void;
+    /** Withdraws the acceptance of seqs after `shared`, which a restore has given to other messages. */
+    private _limitAccepted;
+    subscribed(nextSeq: number, isTrimmed?: boolean, lastSeq?: number): void;
     pushed(push: Push): void;
     /**
      * Throws unless each seq of `push` is there, or is announced as purged. It applies if the filter matches everything.

@@ -27,6 +27,8 @@ export declare class LogSubscription {
     private _failure;
     /** Why the node has ended the subscription. It is thrown after the messages that came before it. */
     private _forbidden;
+    /** Whether the user was told that some of its topics have expired, and the cursor has yet to accept that. */
+    private _mustAccept;
     private _isPaused;
     private _isFilling;
     private _placeholder;

@@ -12,6 +12,8 @@ export interface SubscribeOptions {
     start?: StartOption;
     /** The last seq to return, or `last` for the newest message when the subscription opens. */
     until?: number | "last" | Date;
+    /** Leaves out the messages that a retention rule has expired, instead of throwing `trimmed`. */
+    skipExpired?: boolean;
     /** Saves the position under this name, for these filters and this user. After a reload it overrides `start`. */
     remember?: string;
     /** Where `remember` saves it, if not in the client's storage. */

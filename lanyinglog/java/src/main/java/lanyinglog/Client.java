@@ -91,11 +91,23 @@ public final class Client implements AutoCloseable {
 
     /** Subscribes to several filters over one connection. There is no order between the messages of two logs. */
     public Subscription subscribe(Collection<String> filters, String start, Consumer<Message> listener) {
+        return subscribe(filters, start, false, listener);
+    }
+
+    /**
+     * With {@code skipExpired}, it leaves out the messages that a retention rule has expired, instead of ending with
+     * {@code trimmed}.
+     */
+    public Subscription subscribe(
+        Collection<String> filters, String start, boolean skipExpired, Consumer<Message> listener) {
         if (start == null || !start.matches("new|first|.*[0-9].*")) {
             throw new IllegalArgumentException("'" + start + "' is no start: give new, first, -50 or a place");
         }
         boolean isPlace = !start.matches("new|first|-.*");
         String target = "/v1/stream?" + Names.filters(filters) + (isPlace ? "" : "&from=" + Names.inUrl(start));
+        if (skipExpired) {
+            target += "&skip_expired=true";
+        }
         Subscription stream = streams.open(target, start, isPlace ? start : null, new MessageFeed(checked(listener)));
         if (start.equals("new")) {
             transport.newStarts.add(filters, stream.started);

@@ -28,6 +28,10 @@ final class MessageFeed implements Feed {
     public @Nullable LanyingException endsWith(String name, JsonObject json) {
         switch (name) {
             case "lost":
+                if (json.has("expired_seq")) {
+                    return new LanyingException("trimmed", "messages of some of these topics have expired, up to seq "
+                        + json.get("expired_seq") + " of the log " + Json.log(json) + ", and others remain");
+                }
                 return new LanyingException("trimmed", "the messages " + json.get("first_seq") + " to "
                     + json.get("last_seq") + " of the log " + Json.log(json) + " can't be read any more");
             case "rewound":

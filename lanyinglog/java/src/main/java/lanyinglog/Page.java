@@ -32,7 +32,7 @@ public final class Page {
         return Json.flag(fields, "more");
     }
 
-    /** On the last page, whether retention has removed the start of the log. */
+    /** On the last page, whether retention has removed older messages. */
     public boolean isTrimmed() {
         return Json.flag(fields, "trimmed");
     }

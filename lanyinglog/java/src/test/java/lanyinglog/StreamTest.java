@@ -1,11 +1,13 @@
 package lanyinglog;
 
 import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertFalse;
 import static org.junit.Assert.assertNull;
 import static org.junit.Assert.assertThrows;
 import static org.junit.Assert.assertTrue;
 
 import java.net.Socket;
+import java.util.Collections;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -178,6 +180,22 @@ public class StreamTest extends Fixture {
             assertFails(row.split(" ")[1], true, stream.ended());
             assertEquals("9@e", stream.place());
         }
+    }
+
+    @Test
+    public void afterSomeTopicsHaveExpiredThePlaceGoesOnWithTheOthers() throws Exception {
+        Subscription stream = client.subscribe("t.*", "4@e", message -> seen.add(message.text()));
+        node.next().events("event: lost\nid: 4@e~9\ndata: {'first_seq': 5, 'last_seq': 4, 'expired_seq': 9}\n\n");
+        assertTrue(assertFails("trimmed", true, stream.ended()).getMessage().contains("up to seq 9"));
+        assertEquals("4@e~9", stream.place());
+    }
+
+    @Test
+    public void onlyAStreamThatSkipsExpiredMessagesNamesThatOption() throws Exception {
+        client.subscribe(Collections.singletonList("t"), "first", true, message -> seen.add(message.text()));
+        assertTrue(node.next().line.contains("&from=first&skip_expired=true"));
+        client.subscribe("t", "first", message -> seen.add(message.text()));
+        assertFalse(node.next().line.contains("skip_expired"));
     }
 
     @Test
