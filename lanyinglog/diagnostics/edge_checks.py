@@ -20,6 +20,7 @@ CLIENTS_SHARE_MAX = 0.8
 def edge_findings(edges: Sequence[EdgeRow], nodes: Sequence[NodeReport], now_s: float) -> list[Finding]:
     """Runs all health checks of ``edges``, and returns their findings. ``now_s`` is the time since the epoch."""
     found = [finding for edge in edges for finding in check_edge(edge)]
+    found += check_outdated(nodes)
     running = [edge for edge in edges if edge.get("version") and edge["state"] != "vanished"]
     found += [*_check_names(running), *_check_versions(running, nodes)]
     if edges and not found and len(running) == len(edges):
@@ -58,6 +59,13 @@ def check_edge(edge: EdgeRow) -> Iterator[Finding]:
     yield from check_stuck(name, edge.get("stuck"))
     if edge["mqtt_gaps"]:
         yield Finding("mqtt", name, False, *describe_gaps(edge["mqtt_gaps"], "edge"))
+
+
+def check_outdated(nodes: Sequence[NodeReport]) -> Iterator[Finding]:
+    """Names the edges, and the nodes outside the log, that the log's ``nodes`` refuse to feed."""
+    for name in sorted({name for node in nodes for name in node.health.get("outdated_followers", ())}):
+        found = "it can't serve the log, because the log has a retention rule, which its release does not know"
+        yield Finding("versions", name, False, found, "restart it with the release of the log's nodes")
 
 
 def _check_names(running: Sequence[EdgeRow]) -> Iterator[Finding]:

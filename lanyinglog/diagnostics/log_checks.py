@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from lanyinglog.diagnostics import checks
 from lanyinglog.diagnostics.checks import Finding
+from lanyinglog.diagnostics.edge_checks import check_outdated
 from lanyinglog.diagnostics.log_table import SurveyedLog, leader_of
 from lanyinglog.diagnostics.node_table import NodeReport
 from lanyinglog.diagnostics.quorum import UNREACHABLE, has_quorum, refused_as_full, voting
@@ -68,6 +69,7 @@ def _check_log(log: SurveyedLog, down: set[str]) -> Iterator[Finding]:
     yield from checks.check_non_members(log.rows)
     yield from checks.check_zones(log.rows)
     yield from checks.check_log_time(log.reports)
+    yield from check_outdated(log.reports)
     for report in log.reports:
         yield from checks.check_limits(report)
         yield from checks.check_expiring_clients(report.node, report.health.get("expiring_clients"))

@@ -19,7 +19,13 @@ from lanyinglog.errors import Forbidden, LanyingError
 from lanyinglog.format.comparison import DIVERGED_ADVICE, StateChecksum
 
 ATTEMPTS_MAX = 8
-_PARTS = {"last_seq": "the last seq", "rows": "tables", "groups": "consumer groups", "producers": "producers"}
+_PARTS = {
+    "last_seq": "the last seq",
+    "rows": "tables",
+    "groups": "consumer groups",
+    "producers": "producers",
+    "rules": "retention rules",
+}
 _AGAIN = "run doctor again"
 
 AskState = Callable[[int], Awaitable[StateChecksum]]
@@ -114,4 +120,4 @@ async def _ask_state(servers: Servers, report: NodeReport, index: int) -> StateC
     if report.address is None:
         raise ConnectionLost("its address is not known")
     result = await ask_at(servers, report.address, "state_checksum", index=index)
-    return StateChecksum(*(result[field] for field in StateChecksum._fields))
+    return StateChecksum(*(result.get(field, 0) for field in StateChecksum._fields))  # 0.11 sends no ``rules``

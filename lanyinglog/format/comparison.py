@@ -44,6 +44,7 @@ class StateChecksum(NamedTuple):
     rows: int = 0
     groups: int = 0
     producers: int = 0
+    rules: int = 0
 
 
 class Difference(NamedTuple):

@@ -1,8 +1,8 @@
 """Checksums of the state as of one entry, by which `doctor` finds a difference whose cause retention has removed.
 
-They cover the last seq, the rows of tables, the consumer groups and the producers. Those depend only on the applied
-entries: not on a node's checkpoints, trims, snapshots or release. So a release may encode one of these rows differently
-only from a new feature level on.
+They cover the last seq, the rows of tables, the consumer groups, the producers and the retention rules. Those depend
+only on the applied entries: not on a node's checkpoints, trims, snapshots or release. So a release may encode one of
+these rows differently only from a new feature level on.
 
 When the entry has been applied, the node begins a read transaction, and copies the changes that the disk may lack. It
 then reads in short slices, while the log goes on. Nothing is written.
@@ -17,6 +17,7 @@ from contextlib import ExitStack, suppress
 import trio
 
 from lanyinglog.errors import Busy, StoreError
+from lanyinglog.format.batch import crc32c
 from lanyinglog.format.comparison import STATE_READ_S_MAX, StateChecksum
 from lanyinglog.log.applier import Applier
 from lanyinglog.log.disk_reads import DiskReads
@@ -57,6 +58,8 @@ class StateScan:
         self._steps = _steps(tables, changes)
         self._applied, self._last_seq = machine.applied, machine.last_seq
         self._sums = dict.fromkeys(_PREFIXES, 0)
+        if machine.rules.rules:  # without any, the checksum is 0, as at a node that knows no rules
+            self._sums["rules"] = crc32c(machine.rules.encode())
         self.result: StateChecksum | None = None
         self.slice_cpu_s = 0.0
 

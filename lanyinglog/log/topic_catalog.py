@@ -27,8 +27,8 @@ COUNT_PAUSES = 4
 
 
 class TopicCounts(NamedTuple):
-    """The numbers of a log's topics and purged messages. ``is_exact`` is False if ``topics`` is an estimate, or if the
-    counts are not up to date.
+    """The numbers of a log's topics, and of its messages that are purged or expired. ``is_exact`` is False if
+    ``topics`` is an estimate, or if the counts are not up to date.
     """
 
     topics: int

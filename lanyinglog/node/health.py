@@ -227,6 +227,9 @@ def _add_clients(report: HealthReport, sources: ClientSources) -> None:
     edges = len(context.edges)
     if edges:
         report["edges"] = edges
+    outdated = context.peers.outdated()
+    if outdated:
+        report["outdated_followers"] = outdated
     stuck = sources.watchdog.stuck()
     if stuck:
         report["stuck"] = stuck

@@ -12,6 +12,7 @@ from itertools import islice
 
 from lanyinglog.errors import StoreError
 from lanyinglog.format.logins import LOGINS_MAX
+from lanyinglog.format.retention_rules import RULES_MAX
 from lanyinglog.format.tables import TABLES_MAX
 from lanyinglog.groups.owner_admin import shared_usage
 from lanyinglog.log.driver import Driver
@@ -53,6 +54,7 @@ def _of_state(driver: Driver) -> dict[str, tuple[int, int]]:
         "logins": (len(access.logins), LOGINS_MAX),
         "revocations": (revocations_in_force(access, time.time_ns()), REVOKED_MAX),
         "purged filters": (len(machine.purges.purged.filters), FILTERS_MAX),
+        "retention rules": (len(machine.rules.rules), RULES_MAX),
         "removed members": (len(driver.replica.membership.current.departed), DEPARTED_MAX),
     }
 

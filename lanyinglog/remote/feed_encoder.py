@@ -9,6 +9,7 @@ Invariants
 2. A `FeedState` is made in the same call that finds no more changed rows, so the follower's state is one that the
    source has had.
 3. Runs are consecutive, unless a `FeedState` says that messages are skipped.
+4. As on a node, no watermark of a retention rule lies beyond the follower's last seq: the feed skips instead.
 """
 
 from __future__ import annotations
@@ -19,17 +20,18 @@ from typing import Any, NamedTuple
 
 from lanyinglog.errors import NoLeader, UnsupportedVersion
 from lanyinglog.format import codec
-from lanyinglog.format.levels import LEVEL_FLOOR
+from lanyinglog.format.levels import LEVEL_FLOOR, RULES_SINCE
 from lanyinglog.format.results import Page
+from lanyinglog.format.retention_rules import NO_RULES
 from lanyinglog.format.routes import Routes
 from lanyinglog.log.page import BoundedPage
 from lanyinglog.log.status import ClusterView
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.tokens.access import LOGIN_ROW
 from lanyinglog.remote.run_columns import in_columns
-from lanyinglog.remote.source import ACCESS, GROUPS, PURGES, FeedSource, continues_state
+from lanyinglog.remote.source import ACCESS, GROUPS, PURGES, RULES, FeedSource, continues_state
 from lanyinglog.wire.codec import to_frame
-from lanyinglog.wire.feed import PAGE_BYTES_MAX, FeedRow, FeedRows, FeedRuns, FeedState, Follow
+from lanyinglog.wire.feed import PAGE_BYTES_MAX, RULES_NOT_KNOWN, FeedRow, FeedRows, FeedRuns, FeedState, Follow
 from lanyinglog.wire.fields import SEQ_MAX
 from lanyinglog.wire.replies import encode_push
 
@@ -110,11 +112,31 @@ class _RowSender:
         return FeedRows(table.name, replaces, rows), is_fresh and not self._unsent
 
 
+class _RuleSender:
+    """Finds the retention rules that the follower lacks. They are few enough for one frame."""
+
+    def __init__(self) -> None:
+        self._sent = NO_RULES
+
+    def next(self, source: FeedSource) -> tuple[FeedRows | None, bool]:
+        """As `_RowSender.next`."""
+        sent, rules = self._sent, source.purged.rules
+        if rules is sent:
+            return None, True
+        self._sent = rules
+        rows: list[FeedRow] = [(rule.topics, None) for rule in sent if rules.get(rule.topics) is None]
+        rows += [(rule.topics, codec.pack(list(rule[1:]))) for rule in rules if rule != sent.get(rule.topics)]
+        if not rows:
+            return None, True
+        return FeedRows(RULES, False, rows), True
+
+
 class FeedEncoder:
     """One feed of ``source``, which ``follow`` has opened under the id ``request``. ``now`` is monotonic seconds.
 
     Call `next_state` until it has returned all frames. Then, unless `is_current`, read `next_page` and pass it to
-    `push`. The constructor and `next_state` raise `NoLeader` if the follower should use another node.
+    `push`. The constructor and `next_state` raise `NoLeader` if the follower should use another node, and
+    `UnsupportedVersion` if it is too old for the log.
     """
 
     def __init__(self, request: int, follow: Follow, source: FeedSource, now: float) -> None:
@@ -133,7 +155,9 @@ class FeedEncoder:
         """Whether runs travel as `FeedRuns`. Those have each topic twice, for which a slow link has no room."""
         self._request, self._source, self._has_messages = request, source, follow.messages
         self._eras = source.lineage
-        self._tables = list(map(_RowSender, _tables_for(follow.level, has_messages=follow.messages)))
+        tables = _tables_for(follow.level, has_messages=follow.messages)
+        self._tables: list[_RowSender | _RuleSender] = [*map(_RowSender, tables), _RuleSender()]
+        self._knows_rules = follow.level >= RULES_SINCE
         self._ping_us: int | None = follow.sent_us
         self._owes_state = True
         self._sent: tuple[int, int] | None = None  # the level and the first seq
@@ -163,6 +187,8 @@ class FeedEncoder:
         source = self._source
         if source.lineage != self._eras:
             raise NoLeader("the log has entered another era: follow it again")
+        if not self._knows_rules and source.purged.rules:  # it would ignore them, and serve what has expired
+            raise UnsupportedVersion(RULES_NOT_KNOWN)
         found = [table.next(source) for table in self._tables]
         frames = [to_frame(rows, self._request) for rows, _ in found if rows is not None]
         self._owes_state |= bool(frames)
@@ -173,12 +199,17 @@ class FeedEncoder:
         self.through = source.last_seq
         if not self._has_messages:
             self.after = self.through
-        elif self.after + 1 < source.first_seq or now - self._current_at > CATCH_UP_S_MAX:
+        elif self._is_overtaken or now - self._current_at > CATCH_UP_S_MAX:
             self.skip()
         has_changed = self._sent != (source.level, source.first_seq) or self._routes is not source.routes
         if self._owes_state or has_changed or self._ping_us is not None:
             frames.append(to_frame(self._state(now), self._request))
         return frames, True
+
+    @property
+    def _is_overtaken(self) -> bool:
+        """Whether retention has passed a message that the follower lacks."""
+        return self.after + 1 < self._source.first_seq or self.after < self._source.purged.rules.highest
 
     def skip(self) -> None:
         """Leaves out the messages up to `through`. The next `next_state` tells the follower."""

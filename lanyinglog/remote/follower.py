@@ -21,6 +21,7 @@ from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.levels import LEVEL_FLOOR
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.retention_rules import Rule, Rules
 from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.log.status import ClusterView
@@ -31,7 +32,7 @@ from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.tokens.access import Access
 from lanyinglog.net import slow_link
 from lanyinglog.remote.ring import RING_BYTES_MAX, Ring
-from lanyinglog.remote.source import ACCESS, GROUPS, PURGES, continues_state
+from lanyinglog.remote.source import ACCESS, GROUPS, PURGES, RULES, continues_state
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.feed import FeedPing, FeedRow, FeedRows, FeedRuns, FeedState, Follow
 from lanyinglog.wire.replies import Error, Push
@@ -81,13 +82,23 @@ class _Tables:
                     settings, former = codec.unpack(row)
                     self.groups[key] = RemoteGroup(settings_of(settings), tuple(former))
                 self.group_changes.note(key)
+        elif table == RULES:
+            rules = {rule.topics: rule for rule in self.purged.rules}
+            for topics, row in rows:
+                if row is None:
+                    rules.pop(topics, None)
+                else:
+                    rules[topics] = Rule(topics, *codec.unpack(row))
+            self.purged = self.purged.with_rules(Rules(rules.values()))
 
     def adopt(self, table: str, other: _Tables) -> None:
         """Takes ``table`` from ``other``. An equal one stays, so that a change of nodes rechecks no client's rights."""
         if table == ACCESS and not self.access.has_same_rows(other.access):
             self.access = other.access
         elif table == PURGES and self.purged.filters != other.purged.filters:
-            self.purged, self.purge_changes = other.purged, other.purge_changes
+            self.purged, self.purge_changes = other.purged.with_rules(self.purged.rules), other.purge_changes
+        elif table == RULES and list(self.purged.rules) != list(other.purged.rules):
+            self.purged = self.purged.with_rules(other.purged.rules)
         elif table == GROUPS and self.groups != other.groups:
             self.groups, self.group_changes = other.groups, other.group_changes
 
@@ -151,7 +162,7 @@ class FeedFollower:
     def follow(self, now: float) -> Follow:
         """The request that opens a feed. The frames of the previous one must not be passed to `receive` afterwards."""
         self.is_following = False
-        self._replacement, self._replaced, self._changes = _Tables(), set(), []
+        self._replacement, self._replaced, self._changes = _Tables(), {RULES}, []
         after = self.last_seq if now - self.contact_at < RESUME_S_MAX else None
         return Follow(
             self.name,

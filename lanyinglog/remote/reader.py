@@ -18,6 +18,7 @@ import trio
 
 from lanyinglog.errors import LanyingError, NoLeader, ProtocolError, Trimmed
 from lanyinglog.format.history import PageEnd
+from lanyinglog.format.levels import RULES_SINCE
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.results import Item, Page
 from lanyinglog.format.routes import MAIN, Routes
@@ -235,9 +236,20 @@ class RemoteReader:
         return seq >= self._log.first_seq and self._log.ring.tail.holds(seq) and not self.cut_off
 
     def read_now(
-        self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
+        self,
+        *,
+        after: int,
+        filters: Sequence[str],
+        messages_max: int,
+        bytes_max: int,
+        scans: bool = False,
+        accepted: int = 0,
     ) -> Page | None:
         if not self._remembers(after + 1):
+            return None
+        try:
+            self.purged.rules.check_read(filters, after=after, accepted=accepted)
+        except Trimmed:
             return None
         page = PageBuilder(
             after=after,
@@ -254,40 +266,56 @@ class RemoteReader:
         return self._log.ring.runs_by_topic(after=after) if self._remembers(after + 1) else None
 
     async def read(
-        self, *, after: int, filters: Sequence[str], messages_max: int, bytes_max: int, scans: bool = False
+        self,
+        *,
+        after: int,
+        filters: Sequence[str],
+        messages_max: int,
+        bytes_max: int,
+        scans: bool = False,
+        accepted: int = 0,
     ) -> Page:
         """Reads a page of messages after ``after``, from memory or else from a node. It never goes beyond `last_seq`,
         even if that node has more.
         """
-        self._check_readable(after)
+        self._check_readable(after, filters, accepted)
         if after >= self.last_seq:
             return Page((), after, 0, 0)
-        page = self.read_now(after=after, filters=filters, messages_max=messages_max, bytes_max=bytes_max, scans=scans)
+        page = self.read_now(
+            after=after, filters=filters, messages_max=messages_max, bytes_max=bytes_max, scans=scans, accepted=accepted
+        )
         if page is not None:
             return page
         last, eras = self.last_seq, self.lineage
         bounds = {"messages_max": messages_max, "bytes_max": min(bytes_max, PAGE_BYTES_MAX)}
         if self.credentials.is_slow:
             bounds |= {"bytes_max": min(bytes_max, slow_link.PAGE_BYTES), "cut_bytes": slow_link.PAGE_BYTES}
+        if self.level >= RULES_SINCE:  # below that level, the node may not know the argument
+            bounds["accepted"] = accepted
         try:
             push = await self.lookups.reply(
                 Push, "page", {"after": after, "last": last, "filters": list(filters), **bounds}
             )
         except Trimmed as error:
-            if eras is self.lineage and (error.hint or "").isdecimal():  # the caller may go on at `first_seq`
-                self._log.first_seq = max(self.first_seq, int(error.hint or 0))
+            if error.hint is None:  # the node has a watermark that the feed has not brought yet
+                await self.refresh()
+                self._check_readable(after, filters, accepted)
+                raise NoLeader("this process lacks the newest state of the log's retention rules: retry") from error
+            if eras is self.lineage and error.hint.isdecimal():  # the caller may go on at `first_seq`
+                self._log.first_seq = max(self.first_seq, int(error.hint))
             raise
         if push.prev != after or push.through > last:
             raise ProtocolError(f"a page of {after + 1} to {last} covers {push.prev + 1} to {push.through}")
-        self._check_readable(after)
+        self._check_readable(after, filters, accepted)
         return Page(push.items, push.through, push.messages, sum(len(item.run) for item in push.items), push.purged)
 
-    def _check_readable(self, after: int) -> None:
+    def _check_readable(self, after: int, filters: Sequence[str], accepted: int) -> None:
         if self.cut_off:
             raise NoLeader(CUT_OFF)
         if after + 1 < (first_seq := self.first_seq):
             message = f"message {after + 1} is no longer retained: the log begins at {first_seq}"
             raise Trimmed(message, hint=str(first_seq))
+        self.purged.rules.check_read(filters, after=after, accepted=accepted)
 
     def frame_after(self, seq: int) -> FeedRuns | None:
         """The frame that begins right after ``seq``, if the ring has one. It serves a feed that is passed on."""

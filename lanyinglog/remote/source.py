@@ -16,6 +16,8 @@ from lanyinglog.machine.recent_changes import RecentChanges
 
 ACCESS, PURGES, GROUPS = "access", "purges", "groups"
 """The tables of the replicated state that a feed carries."""
+RULES = "rules"
+"""The table of the retention rules. It is empty at the start of each feed, so a log without rules sends nothing."""
 
 
 class GroupOptions(Protocol):

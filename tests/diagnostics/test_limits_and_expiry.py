@@ -26,7 +26,7 @@ def report(days=None, **health):
 
 
 @pytest.mark.parametrize(
-    "name", ["store_bytes_max", "keys", "logins", "revocations", "purged filters", "removed members"]
+    "name", ["store_bytes_max", "keys", "logins", "revocations", "purged filters", "retention rules", "removed members"]
 )
 @pytest.mark.trio
 async def test_a_limit_is_a_remark_before_it_is_reached_and_only_the_logs_size_becomes_a_problem(name):

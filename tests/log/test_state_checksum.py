@@ -19,9 +19,10 @@ from lanyinglog.format.tables import table_topic
 from lanyinglog.log.applier import CHECKPOINT_S
 from lanyinglog.log.state_checksum import REQUESTS_MAX
 from lanyinglog.machine.groups import encode_change
+from lanyinglog.machine.rules import RuleChange
 
 pytestmark = pytest.mark.trio
-AGREE = "agree in the last seq, tables, consumer groups, producers"
+AGREE = "agree in the last seq, tables, consumer groups, producers, retention rules"
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +63,7 @@ async def test_busy_nodes_with_different_checkpoints_agree():
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("part", ["the last seq", "tables", "consumer groups", "producers"])
+@pytest.mark.parametrize("part", ["the last seq", "tables", "consumer groups", "producers", "retention rules"])
 async def test_a_difference_is_found_before_and_after_it_is_written(part):
     async with log_cluster() as cluster:
         await put(cluster, 0)
@@ -74,6 +75,8 @@ async def test_a_difference_is_found_before_and_after_it_is_written(part):
             machine.table_changes.rows["balances"][b"0"] += b"0"
         elif part == "producers":
             machine.producers.accept(bytes(16), 1, Stored(1, 1, 1), machine.level)
+        elif part == "retention rules":
+            machine.rules.change(RuleChange("chat.>", 86_400).encode(), machine.context(2, 1))
         else:
             machine.groups.change(encode_change("create", "billing", {"filters": ["a"]}, 1), machine.context(2, 1))
         expected = [("n1", False, f"its state differs from that of n2, n3 in {part}")]

@@ -12,9 +12,10 @@ import trio
 from msgspec import structs
 from remote.fed_cluster import SECRET, fed_cluster, read_all, seqs_in
 from support.prerequisites import needs
+from support.watermarks import expire
 
 from lanyinglog.edge import supervisor
-from lanyinglog.errors import NoLeader, UnknownLog
+from lanyinglog.errors import NoLeader, Trimmed, UnknownLog
 from lanyinglog.log.cursor import LogCursor
 from lanyinglog.log.notifier import Notifier
 from lanyinglog.net.address import Address
@@ -148,3 +149,15 @@ async def test_without_a_writable_directory_the_relay_serves_only_its_own_user(a
         monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
         with pytest.raises(NoLeader):
             await NodeLink.open(path, CREDENTIALS)
+
+
+async def test_children_get_the_watermarks_of_rules(autojump_clock, monkeypatch):
+    async with relayed(monkeypatch) as (cluster, _, _, child):
+        early = await child()
+        await cluster.publish("tick", "order", "tick")
+        await expire(cluster.logs.leader.service, "tick", 1)
+        for reader in (early, await child()):
+            await cluster.caught_up(reader)
+            assert await read_all(reader, "order") == ([2], 0)
+            with pytest.raises(Trimmed):
+                await read_all(reader, "tick")

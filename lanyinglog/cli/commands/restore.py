@@ -80,7 +80,7 @@ _RestoreNode = Callable[..., Restored]
     "--drill", is_flag=True, help="Make a copy that calls nobody, and in which nothing expires, until you end that."
 )
 @click.option("--live", is_flag=True, help="Replace the old cluster: call its webhooks, and apply its limits at once.")
-@click.option("--no-retention", is_flag=True, help="Lift the limits of all restored logs and tables for good.")
+@click.option("--no-retention", is_flag=True, help="Lift the limits of all restored logs, rules and tables for good.")
 @click.option("--empty", multiple=True, metavar="LOG", help="Let this log begin without messages. May be repeated.")
 @format_option()
 def restore(

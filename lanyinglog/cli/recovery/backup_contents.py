@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from lanyinglog.cli.recovery.restored_push import RestoredPush, scan_table
 from lanyinglog.cli.terminal import output
+from lanyinglog.format.retention_rules import Rules
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import AGES_TABLE
 from lanyinglog.log.tables.applied import AppliedTables
@@ -36,6 +37,7 @@ class BackupContents(NamedTuple):
     logs: LogTable
     push: RestoredPush
     expiring_tables: Sequence[str]
+    rules: Rules
 
 
 def replay(directory: Path, identity: Identity, commit: int, *, with_topics: bool = True) -> BackupContents:
@@ -57,7 +59,7 @@ def replay(directory: Path, identity: Identity, commit: int, *, with_topics: boo
             found["topics"] = counts.topics.count
         tables = AppliedTables(store, machine)
         expiring = [row.key for row in scan_table(tables, AGES_TABLE)]
-        return BackupContents(found, machine.logs, RestoredPush.of(tables), expiring)
+        return BackupContents(found, machine.logs, RestoredPush.of(tables), expiring, machine.rules.rules)
     finally:
         store.close()
 

@@ -17,13 +17,15 @@ from lanyinglog.cli.recovery.backup_contents import BackupContents, replay
 from lanyinglog.cli.recovery.restored_push import RestoredPush, drill_commands
 from lanyinglog.errors import ConfigError, StoreError
 from lanyinglog.format.batch import encode_batch, encode_in_parts
+from lanyinglog.format.retention_rules import Rules
 from lanyinglog.format.routes import MAIN, LogRoute, Routes
 from lanyinglog.format.tables import AGES_TABLE, table_topic
-from lanyinglog.machine.commands import KIND_BATCH, KIND_LOGS, KIND_SETTINGS, encode_entry
+from lanyinglog.machine.commands import KIND_BATCH, KIND_LOGS, KIND_RULE, KIND_SETTINGS, encode_entry
 from lanyinglog.machine.eras import first_entries, first_term
 from lanyinglog.machine.logs import LogTable, encode_restored
 from lanyinglog.machine.members import Members
 from lanyinglog.machine.retention import Retention, encode_settings
+from lanyinglog.machine.rules import RuleChange
 from lanyinglog.net.address import PORT_MAX, Address
 from lanyinglog.node.logs.directories import write_log_id
 from lanyinglog.store import backup as store_backup
@@ -85,8 +87,7 @@ def restore_node(
     no_retention: bool = False,
 ) -> Restored:
     """Writes the logs of ``node`` into ``data``. The logs and parts in ``empty`` are left for the nodes to found."""
-    _, table, push, expiring_tables = _copy(logs[MAIN], data / MAIN)
-    lifting = [(KIND_SETTINGS, encode_settings(asdict(Retention())))] if no_retention else []
+    _, table, push, expiring_tables, rules = _copy(logs[MAIN], data / MAIN)
     lifted = " no retention" if no_retention else ""
     routes = _placed(table, peers)
     kept = _with_backups(table.routes, logs, empty)
@@ -101,11 +102,13 @@ def restore_node(
         others += " live"
     if no_retention and expiring_tables:
         changes.append((KIND_BATCH, _without_ages(logs[MAIN].manifest, expiring_tables)))
-    _adopt(logs[MAIN].manifest, data / MAIN, Identity(MAIN, node, cluster), peers, changes + lifting, others + lifted)
+    if no_retention:
+        changes += _without_limits(rules)
+    _adopt(logs[MAIN].manifest, data / MAIN, Identity(MAIN, node, cluster), peers, changes, others + lifted)
     for route in (route for route in routes if route.name in kept and node in route.nodes):
         backup, directory = logs[route.name], data / route.name
-        own_table = _copy(backup, directory).logs
-        own = own_table.routes.get(route.name)
+        contents = _copy(backup, directory)
+        own = contents.logs.routes.get(route.name)
         if own is None:  # it was copied before its first entry
             shutil.rmtree(directory)
             continue
@@ -115,9 +118,19 @@ def restore_node(
                 f" and created again between the two backups. Use backups of one time, or --empty {route.name}"
             )
         members = {name: peers[name].shifted(route.port_offset) for name in route.nodes}
+        lifting = _without_limits(contents.rules) if no_retention else []
         _adopt(backup.manifest, directory, Identity(route.name, node, cluster), members, lifting, lifted)
         write_log_id(directory, route.id)
     return Restored([logs[name].manifest for name in (MAIN, *kept)], routes, replace(push, drill=drill))
+
+
+def _without_limits(rules: Rules) -> list[tuple[int, bytes]]:
+    """The commands after which no message of a log with ``rules`` expires. What has expired stays hidden."""
+    commands = [(KIND_SETTINGS, encode_settings(asdict(Retention())))]
+    for rule in rules:
+        if rule.age_s is not None:
+            commands.append((KIND_RULE, RuleChange(rule.topics).encode()))
+    return commands
 
 
 def _without_ages(manifest: Manifest, tables: Sequence[str]) -> bytes:

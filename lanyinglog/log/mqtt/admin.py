@@ -19,6 +19,7 @@ from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
 from lanyinglog.machine.mqtt.commands import encode_duty
 from lanyinglog.machine.mqtt.table import session_name
+from lanyinglog.mqtt.protocol.names import log_filter
 
 SESSIONS_PAGE = 1_000
 PAGE_BYTES = 256 << 10
@@ -49,7 +50,7 @@ class MqttAdmin:
         return {"rows": rows, "more": False}
 
     def _describe(self, session: StoredSession, node: str | None) -> dict[str, Any]:
-        reader, sessions = self._service.reader, self._service.mqtt.sessions
+        sessions = self._service.mqtt.sessions
         subscriptions = sessions.table.subscriptions_of(session)
         has_position = bool(session.expiry_s and subscriptions.plain)
         offline_ms = 0 if session.offline_ms is None else sessions.clock_ms - session.offline_ms
@@ -63,11 +64,25 @@ class MqttAdmin:
             "filters": list(islice(subscriptions.active, FILTERS_LISTED_MAX)),
             "subscriptions": len(subscriptions.active),
             "position": session.position if has_position else None,
-            "behind_retention": has_position and node is None and session.position + 1 < reader.first_seq,
+            "behind_retention": has_position and node is None and self._is_overtaken(session),
             "gaps": session.gaps,
             "unfinished": len(session.inbound) + len(session.outbound),
             "will": session.epoch in sessions.wills.terms,
         }
+
+    def _is_overtaken(self, session: StoredSession) -> bool:
+        """Whether the log's start, or the watermark of a rule for one of its filters, has passed ``session``."""
+        reader = self._service.reader
+        rules = reader.purged.rules
+        if session.position + 1 < reader.first_seq:
+            return True
+        if session.position >= rules.highest:
+            return False
+        subscriptions = self._service.mqtt.sessions.table.subscriptions_of(session)
+        if len(subscriptions) > FILTERS_LISTED_MAX:  # it would take too long to translate them all
+            return session.position < rules.expiry([">"]).ceiling
+        plain = [log_filter(stored.filter) for stored in subscriptions if not stored.group]
+        return session.position < rules.expiry([pattern for found in plain for pattern in found.patterns]).ceiling
 
     async def mqtt_remove(self, client_id: str, owner: str | None = None) -> dict[str, Any]:
         """Ends a session, as if it had expired. It needs ``owner`` only if several use the client id."""

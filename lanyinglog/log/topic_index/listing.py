@@ -1,7 +1,8 @@
 """Lists topics with their totals, from the segments and from the entries that no segment covers.
 
-No table of topics exists, in memory or on disk: a topic is there as long as the log has a message of it that is not
-purged. Branches of a segment carry the totals of pages that hold only one topic, so a busy topic costs a few pages.
+No table of topics exists, in memory or on disk: a topic is there as long as the log has a message of it that is
+neither purged nor expired. Branches of a segment carry the totals of pages that hold only one topic, so a busy topic
+costs a few pages.
 """
 
 from __future__ import annotations
@@ -38,11 +39,11 @@ class LogView:
     purged: Purged
 
     def visible(self, topic: str) -> range:
-        """The seqs at which messages of ``topic`` are neither trimmed nor purged."""
+        """The seqs at which messages of ``topic`` are not trimmed, purged or expired."""
         return range(max(self.first_seq, self.purged.seq_of(topic) + 1), self.last_seq + 1)
 
     def hidden(self, topic: str) -> range:
-        """The seqs at which messages of ``topic`` are purged, and not trimmed."""
+        """The seqs at which messages of ``topic`` are purged or expired, and not trimmed."""
         return range(self.first_seq, self.purged.seq_of(topic) + 1)
 
     def segments_from(self, seq: int) -> list[IndexSegment]:

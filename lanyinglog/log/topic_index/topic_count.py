@@ -1,4 +1,4 @@
-"""Counts a log's topics and purged messages, for ``log_info`` and backups.
+"""Counts a log's topics, and its messages that are purged or expired, for ``log_info`` and backups.
 
 Topics are counted exactly up to `EXACT_MAX`. Beyond that the count is an estimate from a sample of their hashes
 (adaptive sampling), which is off by about 1 % at most and needs no more memory. An update reads only the segments with
@@ -11,15 +11,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 from itertools import islice
 
-from lanyinglog.format.topics import key_prefixes
+from lanyinglog.log.topic_index.hidden_count import HiddenCount
 from lanyinglog.log.topic_index.listing import LogView, indexed
 from lanyinglog.log.topic_index.segment import PAGE_ITEMS
 from lanyinglog.log.topic_index.time_slices import Steps
 
 EXACT_MAX = 100_000
 """The most topics in the sample, which then takes about 12 MB."""
-PREFIXES_MAX = 64
-"""With more purge filters than this, one pass over a segment is faster than a seek for each."""
 
 
 class TopicSample:
@@ -49,11 +47,13 @@ class TopicSample:
 
 
 class LogCounts:
-    """Counts a log's topics and purged messages incrementally, and holds the results of the last `update`."""
+    """Counts a log's topics and hidden messages incrementally, and holds the results of the last `update`."""
 
     def __init__(self) -> None:
         self.topics = TopicSample()
         self.purged_messages = 0
+        """It includes those that have expired."""
+        self._hidden = HiddenCount()
         self._counted: LogView | None = None
 
     def update(self, view: LogView) -> Steps[None]:
@@ -61,7 +61,7 @@ class LogCounts:
         before = self._counted
         if before is None or before.first_seq != view.first_seq or before.purged is not view.purged:
             yield from self._forget_gone(view)
-            self.purged_messages = yield from _count_purged(view)
+            self.purged_messages = yield from self._hidden.update(view)
         if not self.topics.is_exact and self.topics.count < 0.9 * EXACT_MAX:
             self.topics, self._counted, before = TopicSample(), None, None
         for segment in view.segments_from(max(view.first_seq, before.last_seq + 1 if before else 0)):
@@ -82,20 +82,3 @@ class LogCounts:
                 if last_seqs[topic] < view.visible(topic).start:
                     del last_seqs[topic]
             yield len(some)
-
-
-def _count_purged(view: LogView) -> Steps[int]:
-    """How many messages of ``view`` are hidden by a purge."""
-    if not view.purged:
-        return 0
-    prefixes = key_prefixes(view.purged.filters) if len(view.purged.filters) <= PREFIXES_MAX else [""]
-    messages = 0
-    for prefix in prefixes:
-        for segment in view.segments_from(view.first_seq):
-            for subtotals, _ in indexed(segment, view.hidden, prefix):
-                messages += sum(count for _, count, _, _, _ in subtotals)
-                yield PAGE_ITEMS
-    for subtotals, work in view.unindexed(view.hidden):
-        messages += sum(count for _, count, _, _, _ in subtotals)
-        yield work
-    return messages

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.mqtt_sessions import Acknowledged, LogPosition, StoredSession
 from lanyinglog.format.results import Item, Page
+from lanyinglog.format.retention_rules import Rules
 from lanyinglog.log.filter_set import FilterSet
 from lanyinglog.mqtt.protocol.acknowledgements import Acknowledgements
 from lanyinglog.mqtt.protocol.host import ConnectionHost
@@ -71,6 +72,7 @@ class LogScan(ABC):
         self._through = stored.position  # the end of the page that the backlog is from
         self._noted_position = stored.position  # the last position that the host was asked to store
         self._dup_seq = stored.sent_seq  # an earlier connection may have sent the messages up to this seq
+        self._gap_seq = 0  # the end of the last gap that was counted
         self._connected_seq = 0  # the log's last seq at CONNECT
         self._acks = Acknowledgements(session.acknowledged, stored.log, stored.era)
 
@@ -107,16 +109,24 @@ class LogScan(ABC):
             self.scanned = seq
         self._through = self.scanned
 
-    def skip_to(self, first_seq: int) -> range:
-        """Moves the scan to ``first_seq``, the log's first message, if retention has passed it. Returns the seqs that
-        are gone.
+    def note_gap(self, first_seq: int, rules: Rules) -> range:
+        """Counts a gap if retention has passed the scan, by the log's start ``first_seq`` or by ``rules``. Returns the
+        seqs among which messages are gone, unless they were counted before.
+
+        The scan jumps only to ``first_seq``, because messages of other topics remain among those that have expired.
         """
-        gone = range(self.scanned + 1, first_seq)
-        if gone:
-            self.drop_backlog()
-            self.pass_to(gone[-1])
+        last_gone = max(first_seq - 1, rules.expiry(self.filters.for_reads).ceiling)
+        gap = range(max(self.scanned, self._gap_seq) + 1, last_gone + 1)
+        if gap:
+            self._gap_seq = last_gone
             self._window.note_gap()
-        return gone
+        if self.scanned + 1 < first_seq:
+            self._skip_to(first_seq)
+        return gap
+
+    def _skip_to(self, first_seq: int) -> None:
+        self.drop_backlog()
+        self.pass_to(first_seq - 1)
 
     def drop_backlog(self) -> None:
         """Forgets what was read and not scanned, so the host reads it again."""

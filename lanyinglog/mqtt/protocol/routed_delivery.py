@@ -97,6 +97,7 @@ class LogDelivery(LogScan):
             self.scanned = min(self.position, shared)
             self.drop_backlog()
             self._noted_position = self.scanned
+            self._gap_seq = 0
             self._starts = {name: min(seq, shared) for name, seq in self._starts.items()}
             self._connected_seq = min(self._connected_seq, shared)
         self._era = lineage[-1].id
@@ -119,11 +120,9 @@ class LogDelivery(LogScan):
         self._outbound.pump()
         self._has_waited = bool(self.backlog)
 
-    def skip_to(self, first_seq: int) -> range:
-        gone = super().skip_to(first_seq)
-        if gone:
-            self.note_position()
-        return gone
+    def _skip_to(self, first_seq: int) -> None:
+        super()._skip_to(first_seq)
+        self.note_position()
 
     # --------------------------------------------------------------------------------------------------------- sending
     def step(self) -> bool:

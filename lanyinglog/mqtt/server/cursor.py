@@ -13,6 +13,7 @@ from lanyinglog.errors import NoLeader, Trimmed
 from lanyinglog.format.batch import topic_in
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.format.results import Page
+from lanyinglog.format.retention_rules import ANY_EXPIRY
 from lanyinglog.format.tables import RowPage
 from lanyinglog.log.cursor import Interest, LogCursor
 from lanyinglog.log.filter_set import FilterSet
@@ -36,6 +37,8 @@ class SessionCursor(LogCursor):
 
     It offers a page only when the user's ``rooms`` are as new as that. ``scan`` then decides what they allow.
     """
+
+    accepted = ANY_EXPIRY  # MQTT has no way to tell a client, so a gap is only counted
 
     def __init__(
         self,
@@ -72,9 +75,12 @@ class SessionCursor(LogCursor):
         try:
             page = await self._read(wanted)
         except Trimmed:
-            self._scan.skip_to(self.reader.first_seq)
+            self._scan.note_gap(self.reader.first_seq, self.reader.purged.rules)
             return True
         if self._scan.next_read() == wanted:
+            rules = self.reader.purged.rules
+            if isinstance(wanted, LogRead) and wanted.after < rules.highest:
+                self._scan.note_gap(wanted.after + 1, rules)  # the page has what the log's start may have passed since
             self._offered_at = trio.current_time()
             self._offer(self._selected(page) if isinstance(page, Page) and filters.is_wide else page)
         return True

@@ -12,16 +12,25 @@ from typing import TYPE_CHECKING, Any
 import structlog
 import trio
 
-from lanyinglog.errors import BadRequest, Busy, LanyingError, NoLeader, Unavailable
+from lanyinglog.errors import BadRequest, Busy, LanyingError, NoLeader, Trimmed, Unavailable, UnsupportedVersion
 from lanyinglog.format.tables import KeySet
 from lanyinglog.log.page import BackwardCount, BackwardPage, BoundedPage
 from lanyinglog.log.reader import LogReader
 from lanyinglog.session.history import page_reply
 from lanyinglog.session.pacing import cut_page, cut_rows
+from lanyinglog.session.registry import ClientInfo
 from lanyinglog.session.send_queue import SendQueue
 from lanyinglog.wire.base import WireMessage
 from lanyinglog.wire.codec import to_frame
-from lanyinglog.wire.feed import PAGE_BYTES_MAX, PEER_REQUESTS_MAX, PEER_STEPS_MAX, FeedPing, Follow, PeerRequest
+from lanyinglog.wire.feed import (
+    PAGE_BYTES_MAX,
+    PEER_REQUESTS_MAX,
+    PEER_STEPS_MAX,
+    RULES_NOT_KNOWN,
+    FeedPing,
+    Follow,
+    PeerRequest,
+)
 from lanyinglog.wire.history import HistoryReply
 from lanyinglog.wire.replies import ITEM_HEAD_BYTES, Error, OperationReply, Push
 from lanyinglog.wire.tables import RowsReply
@@ -32,6 +41,9 @@ if TYPE_CHECKING:
 CATCH_UP_S_MAX = 1.0
 CATCH_UP_CHECK_S = 0.005
 """How long a request waits for the state that it names, and how often it looks. Few have to wait."""
+OUTDATED_MAX = 100
+OUTDATED_S = 10.0
+"""How many followers that were refused as too old are remembered, and for how long. Each tries again sooner."""
 
 PeerHandler = Callable[..., Awaitable[Mapping[str, Any] | WireMessage]]
 """Takes the arguments of a `PeerRequest` as keywords. It returns the reply, or the map for an `OperationReply`."""
@@ -47,6 +59,7 @@ class PeerServices:
     def __init__(self, reader: LogReader) -> None:
         self.reader = reader
         self.feeds = self.dropped = 0
+        self._outdated_at: dict[str, float] = {}  # by the follower's name, oldest first
         self.handlers: dict[str, PeerHandler] = {
             "page": self._page,
             "seq_of_last": self._seq_of_last,
@@ -58,6 +71,18 @@ class PeerServices:
             "topics": reader.topics,
             "tables": reader.tables.listing,
         }
+
+    def note_outdated(self, name: str) -> None:
+        """Notes that the follower ``name`` was refused, because it knows no retention rules."""
+        self._outdated_at.pop(name, None)
+        self._outdated_at[name] = trio.current_time()
+        if len(self._outdated_at) > OUTDATED_MAX:
+            del self._outdated_at[next(iter(self._outdated_at))]
+
+    def outdated(self) -> list[str]:
+        """The names of the followers that were lately refused so. Their own reports don't say why they have no feed."""
+        now = trio.current_time()
+        return sorted(name for name, refused_at in self._outdated_at.items() if now - refused_at < OUTDATED_S)
 
     async def answer(self, asked: PeerRequest) -> WireMessage:
         handler = self.handlers.get(asked.what)
@@ -88,6 +113,7 @@ class PeerServices:
         messages_max: int,
         bytes_max: int,
         cut_bytes: int | None = None,
+        accepted: int | None = None,
     ) -> Push:
         if not 0 <= after < last <= self.reader.last_seq:
             raise BadRequest(f"the log has no messages from {after + 1} to {last}")
@@ -100,10 +126,20 @@ class PeerServices:
             bytes_max=min(bytes_max, PAGE_BYTES_MAX),
         )
         page = await self.reader.read_into(builder)
+        self._check_rules(filters, after, accepted)
         if cut_bytes is not None:
             page = await cut_page(page, after, cut_bytes, cuts_max=1)
         body_bytes = page.bytes + ITEM_HEAD_BYTES * len(page.items)
         return Push(after, page.through, page.messages, tuple(page.items), body_bytes, page.purged)
+
+    def _check_rules(self, filters: Sequence[str], after: int, accepted: int | None) -> None:
+        """Refuses a page that lacks expired messages. The peer has checked its own watermarks, which may be older."""
+        try:
+            self.reader.purged.rules.check_read(filters, after=after, accepted=accepted or 0)
+        except Trimmed as error:
+            if accepted is None:
+                raise NoLeader(RULES_NOT_KNOWN) from error
+            raise Trimmed(error.message) from error  # a peer takes a hint for the start of the whole log
 
     async def _seq_of_last(self, filters: Sequence[str], messages: int) -> dict[str, Any]:
         return {"seq": await self.reader.seq_of_last(filters, messages)}
@@ -143,7 +179,9 @@ class PeerSession:
     ``start(task, *arguments)`` runs a task of the connection, which ends with any error of that task.
     """
 
-    def __init__(self, services: PeerServices, send_queue: SendQueue, peer: str, start: Callable[..., None]) -> None:
+    def __init__(
+        self, services: PeerServices, send_queue: SendQueue, peer: ClientInfo, start: Callable[..., None]
+    ) -> None:
         self._services, self._send_queue, self._peer, self._start = services, send_queue, peer, start
         self._sender: FeedSender | None = None
         self._requests = 0
@@ -177,9 +215,11 @@ class PeerSession:
             await sender.run()
         except Unavailable as error:
             services.dropped += 1
-            log.warning("follower_dropped", follower=self._peer, why=error.message)
+            log.warning("follower_dropped", follower=str(self._peer), why=error.message)
             raise
         except LanyingError as error:
+            if isinstance(error, UnsupportedVersion):
+                services.note_outdated(f"{self._peer.program:.64}")
             self._send_queue.put_reply(to_frame(Error.of(error), request))
         finally:
             services.feeds -= 1

@@ -19,7 +19,7 @@ class _PeerState(SessionPart):
     @cached_property
     def feeds(self) -> PeerSession:
         session = self.session
-        return PeerSession(session.context.stored.peers, session.send_queue, str(session.client), session.start_task)
+        return PeerSession(session.context.stored.peers, session.send_queue, session.client, session.start_task)
 
     @cached_property
     def mqtt(self) -> AttachedEdge:

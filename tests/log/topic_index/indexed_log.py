@@ -16,9 +16,10 @@ from lanyinglog.log.topic_index import index, merge, search, segment
 from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.log.topic_index.listing import LogView, list_topics
 from lanyinglog.log.topic_index.time_slices import advance
-from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_PURGE, encode_entry
+from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_PURGE, KIND_RULE, KIND_WATERMARK, encode_entry
 from lanyinglog.machine.feature_level import FeatureLevel, encode_level
 from lanyinglog.machine.purge import Purge
+from lanyinglog.machine.rules import RuleChange, Watermark
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.store.types import Entry, HardState, Trim, Writes, entry_crc
 
@@ -90,6 +91,15 @@ class IndexedLog:
         self._append(KIND_PURGE, Purge(pattern, self.machine.applied).encode())
         for message in self.sent:
             message.is_purged |= matcher([pattern], own=True)(message.topic)
+
+    def expire(self, topics, seq):
+        """Gives ``topics`` a rule, and moves its watermark to ``seq`` unless it is further. The seq must end a run."""
+        self._append(KIND_RULE, RuleChange(topics, 60).encode())
+        rule = self.machine.rules.rules.get(topics)
+        if seq > rule.watermark:
+            self._append(KIND_WATERMARK, Watermark(topics, rule.revision, seq).encode())
+        for message in self.sent:
+            message.is_purged |= message.seq <= self.machine.rules.rules.watermark_of(message.topic)
 
     def checkpoint(self):
         entries, self._unstored = self._unstored, []

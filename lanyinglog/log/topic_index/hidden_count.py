@@ -1,0 +1,117 @@
+"""Counts the messages that a log still stores, but hides because they are purged or have expired.
+
+It keeps a count for each segment of the index. A purge or a change of the rules' filters is rare, and makes it count
+all segments again. A watermark moves each minute, so for that it reads only what the watermark has passed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from lanyinglog.format.topics import key_prefixes
+from lanyinglog.log.topic_index.index import gaps_between, stored_runs
+from lanyinglog.log.topic_index.listing import LogView, indexed
+from lanyinglog.log.topic_index.segment import PAGE_ITEMS, IndexSegment, SegmentHead
+from lanyinglog.log.topic_index.time_slices import Steps
+from lanyinglog.machine.purge import Purged
+
+PREFIXES_MAX = 64
+"""With more purge filters than this, one pass over a segment is faster than a seek for each."""
+ENTRY_COST = 16
+"""A message takes about this many times as long to count in its entry as in a segment."""
+
+
+class _Counted(NamedTuple):
+    """The hidden ``messages`` of one segment from ``first_seq`` on, as of ``purged``."""
+
+    messages: int
+    first_seq: int
+    purged: Purged
+
+
+class HiddenCount:
+    """Counts the hidden messages of one log. It remembers one count for each of the log's segments."""
+
+    def __init__(self) -> None:
+        self._counted: dict[SegmentHead, _Counted] = {}
+
+    def update(self, view: LogView) -> Steps[int]:
+        """Returns how many messages of ``view`` are hidden. If it raises, it can be called again."""
+        if not view.purged:
+            self._counted = {}
+            return 0
+        segments = view.segments_from(view.first_seq)
+        for head in self._counted.keys() - {segment.head for segment in segments}:
+            del self._counted[head]
+        messages = 0
+        for segment in segments:
+            messages += yield from self._update_segment(view, segment)
+        for subtotals, work in view.unindexed(view.hidden):
+            messages += sum(count for _, count, _, _, _ in subtotals)
+            yield work
+        return messages
+
+    def _update_segment(self, view: LogView, segment: IndexSegment) -> Steps[int]:
+        head = segment.head
+        first_seq = max(view.first_seq, head.first_seq)
+        before = self._counted.get(head)
+        messages = None
+        if before is not None and before.first_seq == first_seq and _has_same_filters(before.purged, view.purged):
+            messages = yield from _count_again(view, before, head.last_seq)
+        if messages is None:
+            messages = yield from _count_indexed(view, segment)
+        self._counted[head] = _Counted(messages, first_seq, view.purged)
+        return messages
+
+
+def _has_same_filters(before: Purged, after: Purged) -> bool:
+    """Whether the two differ only in the ages and watermarks of their rules."""
+    if [rule.topics for rule in before.rules] != [rule.topics for rule in after.rules]:
+        return False
+    return before.filters is after.filters or before.filters == after.filters
+
+
+def _count_again(view: LogView, before: _Counted, last_seq: int) -> Steps[int | None]:
+    """Adds to ``before`` what the watermarks have passed since, up to ``last_seq``, by reading those entries. Returns
+    None if the segment is faster, or if the entries were trimmed meanwhile.
+    """
+    pairs = zip(before.purged.rules, view.purged.rules, strict=True)
+    moves = [range(old.watermark + 1, new.watermark + 1) for old, new in pairs if new.watermark > old.watermark]
+    passed = _union(moves, before.first_seq, last_seq)
+    if ENTRY_COST * sum(map(len, passed)) > last_seq + 1 - before.first_seq:
+        return None
+    messages = before.messages
+    for seqs in passed:
+        first_index, last_index = view.store.index_of_seq(seqs[0]), view.store.index_of_seq(seqs[-1])
+        if first_index is None or last_index is None:
+            return None
+        for index in range(first_index, last_index + 1):
+            try:
+                runs, work = stored_runs(view.store, index)
+            except KeyError:
+                return None
+            for topic, seq, _, count, _, _ in runs:
+                if seq in seqs and view.purged.hides(topic, seq) and not before.purged.hides(topic, seq):
+                    messages += count
+            yield work
+    return messages
+
+
+def _union(ranges: Sequence[range], first: int, last: int) -> list[range]:
+    """The numbers from ``first`` to ``last`` that are in one of ``ranges``, each once."""
+    return list(gaps_between(gaps_between(ranges, first, last), first, last))
+
+
+def _count_indexed(view: LogView, segment: IndexSegment) -> Steps[int]:
+    purged = view.purged
+    prefixes = [""]
+    if len(purged.filters) <= PREFIXES_MAX:
+        expired = [rule.topics for rule in purged.rules if rule.watermark >= segment.head.first_seq]
+        prefixes = key_prefixes([*purged.filters, *expired])
+    messages = 0
+    for prefix in prefixes:
+        for subtotals, _ in indexed(segment, view.hidden, prefix):
+            messages += sum(count for _, count, _, _, _ in subtotals)
+            yield PAGE_ITEMS
+    return messages
