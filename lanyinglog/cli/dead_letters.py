@@ -75,8 +75,8 @@ class PendingLetters:
                         if letter.seq in seqs:
                             yield letter
                 return
-            except Trimmed:
-                start = max(start + 1, self._log.log_info()["first_seq"])
+            except Trimmed as error:
+                start = max(start + 1, int(error.hint or 0))
 
     def change(self, action: Action, seqs: list[int]) -> tuple[int, int]:
         """Redrives or drops the dead letters with ``seqs``, which ascend and are at most `SEQS_AT_ONCE_MAX`. Returns

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from lanyinglog.diagnostics.reports import GroupRow, LogReport
+from lanyinglog.diagnostics.reports import GroupRow, LogReport, RuleRow
 from lanyinglog.format.groups import advice_for_full_log, last_resort
 from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.routes import MAIN
 from lanyinglog.push.names import GROUP_PREFIXES, WEBHOOK_GROUP_PREFIX, is_pushers_group
 from lanyinglog.text.escaping import command
+
+
+def hold_of_rule(info: LogReport, rule: RuleRow) -> LogReport:
+    """``info`` with the hold on ``rule`` in place of that on the log's own limits, for the functions below."""
+    return {**info, "held_by": rule["held_by"], "held_for": rule["held_for"]}
 
 
 def why_held(info: LogReport) -> str:

@@ -39,6 +39,8 @@ class Rule(NamedTuple):
     """Changes with the age, so that a watermark which was chosen by an earlier age is refused."""
     is_removed: bool = False
     """A removed rule has the age of the rule around it, and stays until it makes no difference."""
+    moved_at: int = 0
+    """The index of the entry that last moved the watermark."""
 
 
 class Expiry(NamedTuple):
@@ -79,7 +81,8 @@ class Rules:
         self._by_topics = {rule.topics: rule for rule in sorted(rules)}
         self.highest = max((rule.watermark for rule in self), default=0)
         """No message after this seq has expired."""
-        self._layout = _layout_of(tuple(self._by_topics))
+        self.filters = tuple(self._by_topics)
+        self._layout = _layout_of(self.filters)
 
     def __bool__(self) -> bool:
         return bool(self._by_topics)
@@ -107,7 +110,7 @@ class Rules:
 
     def around(self, topics: str) -> Rule | None:
         """The narrowest other rule that contains the rule ``topics``."""
-        outer = _narrowest((other for other in self._by_topics if other != topics), topics)
+        outer = self._layout.around(topics)
         return None if outer is None else self._by_topics[outer]
 
     def age_of(self, rule: Rule) -> int | None:
@@ -129,7 +132,11 @@ class Rules:
     def expiry(self, filters: Sequence[str]) -> Expiry:
         if not self.highest or not filters:
             return Expiry(0, 0)
-        marks = [0 if topics is None else self._by_topics[topics].watermark for topics in self.concerning(filters)]
+        return self.expiry_of(self.concerning(filters))
+
+    def expiry_of(self, concerned: Iterable[str | None]) -> Expiry:
+        """Like `expiry`, for a result of `concerning`."""
+        marks = [0 if topics is None else self._by_topics[topics].watermark for topics in concerned]
         return Expiry(min(marks), max(marks))
 
     def check_read(self, filters: Sequence[str], *, after: int, accepted: int) -> None:
@@ -161,14 +168,24 @@ class _Layout:
         for rule in rules:
             self._by_first_token.setdefault(rule.partition(".")[0], []).append(rule)
         self.narrowest = lru_cache(maxsize=_CACHED_MAX)(self._narrowest)
+        self.around = lru_cache(maxsize=_CACHED_MAX)(self._around)
         self.concerning = lru_cache(maxsize=_CACHED_MAX)(self._concerning)
 
+    def _candidates(self, pattern: str) -> Iterable[str]:
+        """The rules whose first token allows them to share a topic with ``pattern``."""
+        first = pattern.partition(".")[0]
+        if first in ("*", ">"):
+            return self._rules
+        return [rule for token in (first, "*", ">") for rule in self._by_first_token.get(token, ())]
+
     def _narrowest(self, pattern: str) -> str | None:
-        tokens = {pattern.partition(".")[0], "*", ">"}
-        return _narrowest((rule for token in tokens for rule in self._by_first_token.get(token, ())), pattern)
+        return _narrowest(self._candidates(pattern), pattern)
+
+    def _around(self, topics: str) -> str | None:
+        return _narrowest((rule for rule in self._candidates(topics) if rule != topics), topics)
 
     def _concerning(self, pattern: str) -> tuple[str | None, ...]:
-        partly = [rule for rule in self._rules if overlaps(rule, pattern) and not contains(rule, pattern)]
+        partly = [rule for rule in self._candidates(pattern) if overlaps(rule, pattern) and not contains(rule, pattern)]
         return (self.narrowest(pattern), *partly)
 
 

@@ -34,9 +34,10 @@ from lanyinglog.groups.delivery.diagnosis import (
 )
 from lanyinglog.groups.delivery.dispatcher import Dispatcher
 from lanyinglog.groups.delivery.member import Member
+from lanyinglog.groups.expiry import check_group_start, first_letter_seq, retained_of
 from lanyinglog.groups.group import MemberConnection
 from lanyinglog.groups.matching import count_matching, first_matching
-from lanyinglog.log.seek import check_retained
+from lanyinglog.log.seek import check_retained, oldest_seq
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_GROUP
 from lanyinglog.machine.groups import Group, Settlement, check_change, encode_change, names_after
@@ -190,7 +191,6 @@ class GroupAdmin:
         if self._known(group).seek_id == number and not dry_run:  # a retry, which must not count the jobs again
             return self._describe_in_full(term, group)
         start = await self._seq_of(to.strip(), self._known(group))
-        check_retained(self._reader, start)
         is_back = await self._is_back(self._known(group), start)
         redriven = await self._redriven(group, start)
         discarded = 0
@@ -229,17 +229,26 @@ class GroupAdmin:
         return redriven
 
     async def _seq_of(self, to: str, group: Group) -> int:
-        reader = self._reader
+        """The seq to which ``to`` moves ``group``. Raises `Trimmed`, unless it asks for the messages that remain."""
+        reader, filters = self._reader, group.settings.filters
         if to == "first":
-            return reader.first_seq
+            return oldest_seq(reader, filters)
+        if re.fullmatch(r"-[1-9][0-9]{0,4}", to) and -int(to) <= LAST_MAX:
+            start = await reader.seq_of_last(filters, -int(to)) or oldest_seq(reader, filters)
+            check_retained(reader, start)
+            return start
+        start = await self._seq_of_position(to)
+        check_group_start(reader, filters, start)
+        return start
+
+    async def _seq_of_position(self, to: str) -> int:
+        reader = self._reader
         if to == "new":
             return SEQ_MAX  # the end of the log, when the entry is applied
         if re.fullmatch(r"[0-9]{1,19}", to):
             if not 1 <= int(to) <= reader.last_seq + 1:
                 raise BadRequest(f"the log has no seq {to}: its newest is {reader.last_seq}")
             return int(to)
-        if re.fullmatch(r"-[1-9][0-9]{0,4}", to) and -int(to) <= LAST_MAX:
-            return await reader.seq_of_last(group.settings.filters, -int(to)) or reader.first_seq
         now_ns = reader.wall_time().high_ns
         time_ns = parse_time(to, now_ns=now_ns, is_local=False)
         if time_ns is None:
@@ -266,13 +275,18 @@ class GroupAdmin:
 
     async def group_clear_missed(self, group: str) -> dict[str, Any]:
         """Counts ``missed`` from 0 again, so that only further losses are reported."""
-        dispatcher, first_seq = (await self._coordinator.term()).dispatcher(group), self._reader.first_seq
-        missed = ever_missed(self._known(group), dispatcher, first_seq)
-        return await self._change("clear", group, missed, first_seq)
+        dispatcher = (await self._coordinator.term()).dispatcher(group)
+        retained = retained_of(self._reader, group, self._known(group))
+        # Where some jobs remain, the group would count only a part of the seqs, and the rest would hide later losses.
+        missed = ever_missed(self._known(group), dispatcher, retained._replace(all_jobs=retained.jobs))
+        if retained.all_jobs > retained.jobs:
+            return await self._change("clear", group, missed, retained.letters, True)
+        return await self._change("clear", group, missed, retained.letters)
 
     async def letters_redrive(self, group: str, first: int | None = None, last: int | None = None) -> dict[str, Any]:
         """Redelivers dead letters, to their own group only."""
-        start = max(first or 0, self._reader.first_seq)  # those that retention has removed would take the others' room
+        # Those that retention has removed would take the others' room.
+        start = max(first or 0, first_letter_seq(self._reader, group))
         stop = SEQ_MAX if last is None else max(start, last + 1)
         return await self._change_letters("redrive", group, start, stop)
 
@@ -289,7 +303,7 @@ class GroupAdmin:
             await self._coordinator.term()
             # A dead letter that arrives during the commit would be changed without being counted.
             stop = max(start, min(stop, self._reader.last_seq + 1))
-            counted = max(start, self._reader.first_seq), stop
+            counted = max(start, first_letter_seq(self._reader, group)), stop
             before = self._count_letters(group, *counted)
             status = await self._change(verb, group, start, stop)
             left = self._count_letters(group, *counted)
@@ -325,11 +339,12 @@ class GroupAdmin:
         why = why_idle(group, dispatcher, self._reader.last_seq, now, sure=sure, fetched=fetched, backlog=exact)
         stuck = why_stuck(group, dispatcher, self._reader.last_seq, now, exact)
         stuck = stuck or why_failing(name, group, term.last_failures.streaks, wall_ns)
+        retained = retained_of(self._reader, name, group)
         row = {
             "group": name,
             "mode": group.settings.mode,
             "filters": list(group.settings.filters),
-            **counts_of(group, dispatcher, self._reader.first_seq, self._reader.last_seq, wall_ns)._asdict(),
+            **counts_of(group, dispatcher, retained, self._reader.last_seq, wall_ns)._asdict(),
             **slots_of(dispatcher, fetched)._asdict(),
             "behind": backlog.messages,
             "behind_exact": backlog.is_exact,
@@ -354,12 +369,13 @@ class GroupAdmin:
         group = self._reader.group_table[name]
         active_id = "" if active is None else active.dispatcher.active
         listed = islice(members.values(), WORKERS_LISTED_MAX)
+        first_letter = first_letter_seq(self._reader, name)
         return {
             **row,
             "options": group.settings.as_dict(),
             "workers": [_describe_worker(member, connections.get(member), active_id) for member in listed],
-            "letter_seqs": RangeSet(group.letters.within(self._reader.first_seq, SEQ_MAX)[:LETTERS_LISTED_MAX]).flat(),
-            "letters_missed": letters_missed(group, self._reader.first_seq),
+            "letter_seqs": RangeSet(group.letters.within(first_letter, SEQ_MAX)[:LETTERS_LISTED_MAX]).flat(),
+            "letters_missed": letters_missed(group, first_letter),
             "floor": group.floor,
             "polled": term.recent_fetches.is_polled(group.number, trio.current_time()),
         }

@@ -9,6 +9,8 @@ import trio
 
 from lanyinglog.errors import Busy, CorruptEntry, Trimmed
 from lanyinglog.format.groups import DEAD
+from lanyinglog.format.retention_rules import ANY_EXPIRY
+from lanyinglog.groups.expiry import hides_the_same, retained_of
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.groups import Group
 from lanyinglog.machine.purge import Purged
@@ -80,7 +82,9 @@ class BacklogAge:
         """
         reader, search = self._reader, self._searches.get(name)
         group = reader.group_table.get(name)
-        if group is None or search is None or search.revision != group.revision or search.purged is not reader.purged:
+        if group is None or search is None or search.revision != group.revision:
+            return None
+        if not hides_the_same(search.purged, reader.purged, (*group.settings.filters, DEAD + name)):
             return None
         is_oldest = _next_open(group, max(self._start(name, group), reader.first_seq)) == search.seq
         return search.stored_ns if is_oldest else None
@@ -88,6 +92,8 @@ class BacklogAge:
     def _start(self, name: str, group: Group) -> int:
         search = self._searches.get(name)
         clear = search.seq if search is not None and search.revision == group.revision else 0
+        if self._reader.purged.rules.highest:  # a search need not pass over the expired messages
+            clear = max(clear, retained_of(self._reader, name, group).jobs)
         return min(clear, group.failed.first_from(0))
 
     async def since(self, name: str) -> int | None:
@@ -103,7 +109,9 @@ class BacklogAge:
         found = None
         try:
             while found is None and (seq := _next_open(group, max(seq, reader.first_seq))) <= reader.last_seq:
-                page = await reader.read(after=seq - 1, filters=filters, messages_max=1, bytes_max=1)
+                page = await reader.read(
+                    after=seq - 1, filters=filters, messages_max=1, bytes_max=1, accepted=ANY_EXPIRY
+                )
                 if page.items:
                     item = page.items[0]
                     seq = _next_open(group, max(seq, item.first_seq))

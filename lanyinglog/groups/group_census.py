@@ -26,6 +26,7 @@ from lanyinglog.groups.backlog_count import BacklogCount
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator, stored_size
 from lanyinglog.groups.delivery.blocking_job import blocking_job
 from lanyinglog.groups.delivery.diagnosis import GroupCounts, counts_of, why_failing, why_stuck
+from lanyinglog.groups.expiry import retained_of
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.groups import names_after
@@ -172,7 +173,7 @@ class GroupCensus:
 
     def _row(self, term: CoordinatorTerm, name: str, age_s: float | None) -> CensusRow:
         reader, dispatcher, group = self._reader, term.dispatcher(name), self._reader.group_table[name]
-        counts = counts_of(group, dispatcher, reader.first_seq, reader.last_seq, time.time_ns())
+        counts = counts_of(group, dispatcher, retained_of(reader, name, group), reader.last_seq, time.time_ns())
         if counts.behind and not counts.members:  # nothing reads for this group, so other topics were counted too
             counts = counts._replace(behind=min(counts.behind, self._ages.at_most(name)))
         streaks = term.last_failures.streaks

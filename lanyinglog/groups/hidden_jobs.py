@@ -83,7 +83,7 @@ class HiddenJobs:
         with suppress(UnknownGroup):  # it has been removed meanwhile
             active = await self._term.find(name, {}, None)
             if active.dispatcher.group.settings.filters == group.settings.filters:  # newer ones may match them again
-                active.hide(hidden)
+                active.hide(hidden, self._reader.purged)
                 await self._term.commit_skipped(name)
         return True
 

@@ -22,6 +22,7 @@ from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import Range, RangeSet
 from lanyinglog.format.results import Item
 from lanyinglog.groups.coordinator import CoordinatorTerm, GroupCoordinator
+from lanyinglog.groups.expiry import first_letter_seq
 from lanyinglog.groups.group_reader import INLINE_BYTES_MAX, PAGE_BYTES_MAX
 from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.service import LogService
@@ -85,7 +86,7 @@ class LetterAdmin:
     async def letters_pending(self, group: str) -> dict[str, Any]:
         """The seqs of all pending dead letters, of which a group keeps `LETTERS_MAX` ranges."""
         await self._coordinator.term()
-        pending = self._known(group).letters.within(self._reader.first_seq, SEQ_MAX)
+        pending = self._known(group).letters.within(first_letter_seq(self._reader, group), SEQ_MAX)
         return {"letter_seqs": RangeSet(pending).flat()}
 
     async def letters_search(
@@ -124,7 +125,7 @@ class LetterAdmin:
                 after=start - 1, filters=(DEAD + group,), messages_max=READ_LETTERS_MAX, bytes_max=PAGE_BYTES_MAX
             )
         except Trimmed:
-            return  # the next read begins at the log's new start
+            return  # the next read begins at the oldest dead letter that remains
         pending = self._known(group).letters
         for letter in page.items:
             if letter.first_seq in pending:
@@ -135,7 +136,7 @@ class LetterAdmin:
         search.through = page.through
 
     def _next_pending(self, group: str, after: int) -> int | None:
-        return self._known(group).letters.next_member(max(after + 1, self._reader.first_seq))
+        return self._known(group).letters.next_member(max(after + 1, first_letter_seq(self._reader, group)))
 
     def _time_ns(self, text: str | None) -> int | None:
         if text is None:
@@ -187,7 +188,8 @@ class LetterAdmin:
             term = await self._coordinator.term()
             await term.budget.spend(4 * len(seqs))
             group = self._known(name)
-            selected = sorted({seq for seq in seqs if seq >= self._reader.first_seq and seq in group.letters})
+            first_seq = first_letter_seq(self._reader, name)
+            selected = sorted({seq for seq in seqs if seq >= first_seq and seq in group.letters})
             room = len(selected)
             if verb == "redrive":
                 room = max(0, FAILED_MAX - len(group.failed))

@@ -7,15 +7,17 @@ from collections.abc import Iterable, Sequence
 import trio
 
 from lanyinglog.format.ranges import Range, RangeSet
+from lanyinglog.format.retention_rules import ANY_EXPIRY
 from lanyinglog.log.page import BackwardCount
 from lanyinglog.log.reader import LogReader
+from lanyinglog.log.seek import oldest_seq
 
 
 async def first_matching(reader: LogReader, filters: Sequence[str], seqs: RangeSet) -> int | None:
     """The first of ``seqs`` whose message is in the log and matches ``filters``. Raises as `LogReader.read` does."""
-    seq = seqs.next_member(reader.first_seq)
+    seq = seqs.next_member(oldest_seq(reader, filters))
     while seq is not None and seq <= reader.last_seq:
-        page = await reader.read(after=seq - 1, filters=filters, messages_max=1, bytes_max=1)
+        page = await reader.read(after=seq - 1, filters=filters, messages_max=1, bytes_max=1, accepted=ANY_EXPIRY)
         searched = page.through
         for item in page.items:
             found = seqs.next_member(max(seq, item.first_seq))

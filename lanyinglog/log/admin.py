@@ -16,6 +16,7 @@ import trio
 from lanyinglog.errors import BadRequest, Busy, ConfigError, CorruptEntry, HandoverFailed, NotLeader, StoreError
 from lanyinglog.format.comparison import RangeChecksum
 from lanyinglog.format.results import Stored
+from lanyinglog.format.retention_rules import Rule
 from lanyinglog.format.topics import check_filter
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.checksums import range_checksum
@@ -86,9 +87,20 @@ class LogAdmin:
             "held_bytes": core.applier.trimmer.held_bytes,
             "held_by": core.applier.machine.holder,
             "held_for": core.applier.machine.held_for,
+            "rules": [self._describe_rule(rule) for rule in reader.purged.rules if not rule.is_removed],
             "full": core.is_full,
             "drill": bool(reader.is_drill),
             "level": core.applier.machine.level,
+        }
+
+    def _describe_rule(self, rule: Rule) -> dict[str, Any]:
+        hold = self._driver.held_rules.get(rule.topics)
+        return {
+            "topics": rule.topics,
+            "max_age_s": rule.age_s,
+            "first_seq": max(self._reader.first_seq, rule.watermark + 1),
+            "held_by": None if hold is None else hold.holder,
+            "held_for": None if hold is None else hold.reason,
         }
 
     async def log_checksum(self, first: int, last: int) -> dict[str, Any]:

@@ -20,6 +20,7 @@ from lanyinglog.log.routes.admin import RoutesAdmin
 from lanyinglog.log.state_checksum import StateChecksums
 from lanyinglog.log.status import NodeEnvironment
 from lanyinglog.log.topic_index.index import TopicIndex
+from lanyinglog.log.watermarks import Watermarks
 from lanyinglog.store.stored_log import StoredLog
 
 
@@ -32,6 +33,7 @@ class LogService:
         self.index = TopicIndex(store)
         self.reader = LogReader(name, driver, store, self.index, environment)
         self.proposer = LogProposer(driver)
+        self.watermarks = Watermarks(self.reader, self.proposer, driver, store)
         self.mqtt = MqttLog(driver, store)
         states = StateChecksums(driver, store, DiskReads(driver, environment.thread_usage))
         self.admin = LogAdmin(self.reader, driver, store, self.index, environment.connected, states)
@@ -41,8 +43,9 @@ class LogService:
         hooks.delays.round_trip_ms = environment.round_trip_ms
 
     async def run(self) -> None:
-        """Keeps the topic index and the counts of topics up to date, and reads for conditions, until cancelled."""
+        """Keeps the topic index, counts and watermarks up to date, and reads for conditions, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_indexed, self.index, self._driver, self._store)
             nursery.start_soon(self.reader.catalog.run)
             nursery.start_soon(read_for_conditions, self._driver, self.reader)
+            nursery.start_soon(self.watermarks.run)

@@ -126,3 +126,5 @@ class Figures:
     """The rows of the operation ``edges``."""
     held_bytes: Mapping[str, int] = field(default_factory=dict)
     """`Driver.held_bytes`."""
+    held_rules: Mapping[str, int] = field(default_factory=dict)
+    """How many of `Driver.held_rules` each holder has."""

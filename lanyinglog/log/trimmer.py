@@ -26,8 +26,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import replace
+from typing import NamedTuple
 
 from lanyinglog.errors import CorruptEntry
+from lanyinglog.log.hold_report import HoldReport
 from lanyinglog.log.message_age import Arrivals
 from lanyinglog.machine.audit import AuditTrail
 from lanyinglog.machine.commands import KIND_TRIM, parse_entry
@@ -57,6 +59,18 @@ CLOCK_STEP_NS = 10 * 10**9
 """If the offset between both clocks changes by more than this between two checks, the wall clock has jumped."""
 
 
+class ClockReading(NamedTuple):
+    """At ``now``, in monotonic seconds, the wall clock showed ``wall_ns``, and had not jumped for ``steady_s``."""
+
+    now: float
+    wall_ns: int
+    steady_s: float
+
+    def is_trusted_for(self, age_s: int) -> bool:
+        """Whether messages may expire by it after ``age_s``."""
+        return self.steady_s >= min(age_s, STEADY_CLOCK_S)
+
+
 def _bytes_between(log: LogExtent, point: TrimPoint | None, wanted: TrimPoint | None) -> int:
     """How many more bytes of ``log`` a trim to ``wanted`` would free than a trim to ``point``."""
     if wanted is None:
@@ -83,7 +97,10 @@ class Trimmer:
         self._checkpointed = store.applied()
         self._clock_offset_ns: float | None = None
         self._steady_since = 0.0
+        self.clock: ClockReading | None = None
+        """The reading of the leader's last check."""
         self.arrivals = Arrivals()
+        self.hold_report = HoldReport()
         self.table_bytes = 0
         """The size of all tables, which is about that of a snapshot."""
         self.held_bytes = 0
@@ -111,7 +128,8 @@ class Trimmer:
         """Where the log should begin by its limits. None if nothing would be removed, or if there is an `obstacle`.
         ``now`` is in monotonic seconds. No limit applies unless data ``may_expire``."""
         machine = self._machine
-        retention, steady_s = machine.log_start.retention, self._steady_s(now, wall_ns)
+        retention = machine.log_start.retention
+        clock = self.clock = ClockReading(now, wall_ns, self._steady_s(now, wall_ns))
         self.held_bytes, self.wanted_seq = 0, None
         if retention.is_unlimited or not may_expire:
             return None
@@ -132,9 +150,10 @@ class Trimmer:
             if log.held_seq <= log.last_seq:
                 wanted = trim_point(retention, replace(log, held_seq=SEQ_MAX), now_ns=wall_ns)
             self.wanted_seq = log.first_seq if wanted is None else wanted.first_seq
-            if log.held_seq < self._wanted_a_while_ago(now, self.wanted_seq):
+            is_overdue = log.held_seq < self._wanted_a_while_ago(now, self.wanted_seq)
+            if is_overdue and self.hold_report.is_verified(None, log.held_seq):
                 self.held_bytes = _bytes_between(log, point, wanted)
-            if retention.age_s is not None and steady_s < min(retention.age_s, STEADY_CLOCK_S):
+            if retention.age_s is not None and not clock.is_trusted_for(retention.age_s):
                 # A hold is reported all the same, but nothing is deleted by a clock that may have jumped.
                 point = trim_point(replace(retention, age_s=None), replace(log, aged_seq=0), now_ns=wall_ns)
         except CorruptEntry as error:

@@ -44,6 +44,7 @@ from lanyinglog.format.levels import (
     MISSED_CLEARED_SINCE,
     OWNERS_SINCE,
     REORDERED_SINCE,
+    RULES_SINCE,
     SEEK_BACK_SINCE,
     STANDBY_SINCE,
 )
@@ -111,6 +112,8 @@ class Group:
     """A job that has crashed this many workers becomes a dead letter, whatever ``max_deliver`` is. 0 means no limit."""
     reordered_after: int = 0
     """What `last_job` was when the group last finished a job out of order, which has a lower seq. Otherwise 0."""
+    cleared_at: int = 0
+    """The index of the entry that last cleared its missed messages while some had expired by a rule, or 0."""
     redriven: int = field(default=0, compare=False)
     """How many dead letters this process has seen redriven. The leader detects a redrive by it."""
 
@@ -193,15 +196,17 @@ class Group:
             counts.append(self.cleared)
         settings = list(self.settings.as_dict().values())
         row = [settings, self.number, self.paused, counts, self.done.flat(), self.letters.flat()]
-        has_worked = self.last_job or self.active or self.crashes_max
+        has_worked = self.last_job or self.active or self.crashes_max or self.cleared_at
         if self.changed_at or self.former or self.owner or has_worked:  # otherwise earlier versions can read it
             row += [self.changed_at, self.sought_at, self.seek_id, list(self.former)]
         if self.owner or has_worked:
             row.append(self.owner)
         if has_worked:
             row += [self.last_job, self.active]
-        if self.crashes_max or self.reordered_after:
+        if self.crashes_max or self.reordered_after or self.cleared_at:
             row += [self.crashes_max, self.reordered_after]
+        if self.cleared_at:
+            row.append(self.cleared_at)
         return codec.pack(row)
 
     @classmethod
@@ -217,7 +222,9 @@ class Group:
         if changes[5:]:
             group.last_job, group.active = changes[5:7]
         if changes[7:]:
-            group.crashes_max, group.reordered_after = changes[7:]
+            group.crashes_max, group.reordered_after = changes[7:9]
+        if changes[9:]:
+            group.cleared_at = changes[9]
         return group
 
 
@@ -326,6 +333,8 @@ class Groups:
         self.letter_index = LetterIndex()
         self.holding: dict[str, None] = {}
         """The names of the groups with ``hold``."""
+        self.with_letters: dict[str, None] = {}
+        """The names of the groups that have ever had a dead letter."""
         self._oldest: list[tuple[int, str]] = []  # a heap of those, by a lower bound of `Group.oldest_needed`
         self._changed: set[bytes] = set()
 
@@ -419,6 +428,7 @@ class Groups:
         del self.table[name]
         add_held(self.held, group.owner, -1)
         self.holding.pop(name, None)
+        self.with_letters.pop(name, None)
 
     def _disown(self, name: str, at: ApplyContext) -> None:
         """Forgets who has created a group, which then counts towards nobody's share. Its settings stay."""
@@ -509,12 +519,16 @@ class Groups:
         self._known(name).letters.remove(start, stop)
         self._changed.add(name.encode())
 
-    def _clear(self, name: str, at: ApplyContext, missed: int, first_seq: int) -> None:
-        """Stops reporting ``missed`` messages, and the dead letters before ``first_seq``."""
+    def _clear(self, name: str, at: ApplyContext, missed: int, first_seq: int, of_rules: bool = False) -> None:
+        """Stops reporting ``missed`` messages, and the dead letters before ``first_seq``. With ``of_rules``, the group
+        no longer counts the expired messages that lie between those that remain.
+        """
         group = self._known(name)
         if type(missed) is not int or type(first_seq) is not int or missed < 0:
             raise ValueError(f"{missed!r} missed messages before {first_seq!r}")
         group.cleared = missed
+        if of_rules:
+            group.cleared_at = at.entry
         self._drop(name, at, 0, first_seq)
 
     def _known(self, name: str) -> Group:
@@ -590,6 +604,7 @@ class Groups:
                 group.acked += 1
             else:
                 group.dead += 1
+                self.with_letters[name] = None
                 self.letter_index.note_letter((name, group.number), seq=letter, source=seq)
                 group.letters.add(letter, letter + 1)
                 group.done.add(letter, letter + 1)  # not delivered unless it is redriven
@@ -634,6 +649,7 @@ class Groups:
                 self.table[name.decode()].failed[_SEQ.unpack(seq)[0]] = Failure(*codec.unpack(row))
         self.held = Counter(group.owner for group in self.table.values() if group.owner)
         self.holding = {name: None for name, group in self.table.items() if group.settings.hold}
+        self.with_letters = {name: None for name, group in self.table.items() if group.dead}
         self._oldest = [(0, name) for name in self.holding]
 
 
@@ -672,6 +688,8 @@ def level_needed(verb: str, *values: Any) -> int:
         return HOLD_SINCE
     if verb == "create" and len(values) > 2:
         return OWNERS_SINCE
+    if verb == "clear" and len(values) > 2:
+        return RULES_SINCE
     if verb == "clear":
         return MISSED_CLEARED_SINCE
     has_backoff = verb == "create" and bool(values) and values[0].get("backoff_ms") is not None
@@ -684,7 +702,7 @@ def encode_change(verb: str, group: str, *values: object) -> bytes:
     """The body of a command for one group: ``create`` with options, the first seq, and perhaps an owner and
     `Group.crashes_max`, ``remove``, ``disown``, ``pause`` with true or false, ``set`` with options, ``seek`` with a seq
     and a random id, ``seek_back`` with those and the seqs of redriven dead letters, ``redrive`` and ``drop`` with a
-    range of dead letters, ``clear`` with a count of missed messages and the log's first seq."""
+    range of dead letters, ``clear`` with the arguments of `Groups._clear`."""
     assert verb in _CHANGES
     return codec.pack([verb, group, *values])
 

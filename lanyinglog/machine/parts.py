@@ -51,6 +51,7 @@ from lanyinglog.machine.producers import Producers
 from lanyinglog.machine.purge import Purges
 from lanyinglog.machine.receipts import Receipts
 from lanyinglog.machine.retention import LogStart
+from lanyinglog.machine.rule_holds import RuleHolds
 from lanyinglog.machine.rules import RetentionRules, check_limits
 from lanyinglog.machine.state_part import ApplyContext, Part
 from lanyinglog.machine.tables import BatchChanges, TableChanges
@@ -109,6 +110,8 @@ class StateParts:
         self.purges: Purges = self.parts[Purges]
         self.mqtt: MqttSessions = self.parts[MqttSessions]
         self.mqtt.groups = self.groups
+        self.rule_holds = RuleHolds(lambda: self.rules.rules, self.groups, self.mqtt.outbox, self.log_start)
+        self.rules.held_seq = self.rule_holds.held_seq
         self.logs: LogTable = self.parts[LogTable]
         self.logs.log_start, self.mqtt.logs = self.log_start, self.logs
         self.table_changes = TableChanges()
@@ -176,6 +179,8 @@ class StateParts:
             self.mqtt.outbox.forget_removed(self.logs.routes)
         if kind in (KIND_LEVEL, KIND_TRIM) and self.level >= UNLIMITED_TOPICS_SINCE:
             self.purges.expire(self.log_start.first_seq)
+        if kind in (KIND_RULE, KIND_WATERMARK, KIND_TRIM):
+            self.rules.forget_removed(self.log_start.first_seq)
         self._hide_expired()
 
     def _hide_expired(self) -> None:

@@ -88,7 +88,9 @@ class RetentionRules(OneRow):
         change: RuleChange = _decoded(RuleChange, body)
         changed = self._changed_rule(change, at.entry)
         if changed is not None:
-            rules = self.rules.with_rule(changed)
+            # A removed rule has the age of another, which may be the one that changes.
+            others = Rules(rule._replace(revision=at.entry) if rule.is_removed else rule for rule in self.rules)
+            rules = others.with_rule(changed)
             check_limits(rules, self.limits())
             self.rules, self.changed = rules, True
 
@@ -97,13 +99,15 @@ class RetentionRules(OneRow):
         if known is not None:
             if (known.age_s, known.is_removed) == (change.age_s, change.remove):
                 return None
-            return Rule(change.topics, change.age_s, known.watermark, revision, change.remove)
+            return known._replace(age_s=change.age_s, revision=revision, is_removed=change.remove)
         if change.remove:
             return None
         self._check_new(change.topics)
         outer = self.rules.around(change.topics)
+        if outer is None:
+            return Rule(change.topics, change.age_s, revision=revision)
         # What has expired under the outer rule must not come back.
-        return Rule(change.topics, change.age_s, 0 if outer is None else outer.watermark, revision)
+        return Rule(change.topics, change.age_s, outer.watermark, revision, moved_at=outer.moved_at)
 
     def _check_new(self, topics: str) -> None:
         if len(self.rules) >= RULES_MAX:
@@ -126,7 +130,23 @@ class RetentionRules(OneRow):
             raise BadRequest(f"a watermark of {mark.seq} for {mark.topics}, which has {rule.watermark}")
         if mark.seq >= self.held_seq(rule.topics):
             raise BadRequest(f"a watermark of {mark.seq} for {mark.topics} would remove messages that are held")
-        self.rules, self.changed = self.rules.with_rule(rule._replace(watermark=mark.seq)), True
+        self.rules, self.changed = self.rules.with_rule(rule._replace(watermark=mark.seq, moved_at=at.entry)), True
+
+    def forget_removed(self, first_seq: int) -> None:
+        """Forgets the removed rules that hide the same messages from ``first_seq`` on as the rule around them."""
+        for topics in self.rules.filters:
+            rule = self.rules.get(topics)
+            if rule is None or not rule.is_removed:
+                continue
+            outer = self.rules.around(rule.topics)
+            outer_watermark = 0 if outer is None else outer.watermark
+            if rule.watermark != outer_watermark and max(rule.watermark, outer_watermark) >= first_seq:
+                continue
+            rules = self.rules.without(rule.topics)
+            if outer is not None:
+                moved_at = max(outer.moved_at, rule.moved_at)
+                rules = rules.with_rule(outer._replace(moved_at=moved_at))
+            self.rules, self.changed = rules, True
 
     def encode(self) -> bytes:
         return codec.pack([list(rule) for rule in self.rules])

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups import holding
 from lanyinglog.groups.holding import HoldingGroups
 from lanyinglog.machine.groups import Group, Groups
@@ -48,7 +47,7 @@ def hold_skips_a_job() -> Sequence[Change]:
 
 @defect("a group without workers holds the messages of other topics", caught_by=["retention goes on"])
 def hold_never_ends() -> Sequence[Change]:
-    async def nothing(self: HoldingGroups, name: str, group: Group) -> RangeSet:
-        return RangeSet()
+    async def nothing(self: HoldingGroups, groups: object) -> None:
+        return None
 
-    return [(HoldingGroups, "_skipped", nothing)]
+    return [(HoldingGroups, "_advance_unread", nothing)]

@@ -137,10 +137,10 @@ groups:
           summary: "{{ $labels.instance }} has no room for the log {{ or $labels.log \"main\" }}"
           description: "Add space, or shorten retention. lanyinglog doctor names a group that holds it back. See docs/disk.md."
       - alert: LanyinglogRetentionHeldBack
-        expr: max by (cluster, log, group) (lanyinglog_retention_held_bytes) > 0
+        expr: max by (cluster, log, group) (lanyinglog_retention_held_bytes or lanyinglog_retention_held_rules) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The group {{ $labels.group }} holds back retention, so the log {{ or $labels.log \"main\" }} grows beyond its limits"
+          summary: "The group {{ $labels.group }} holds back retention, so the log {{ or $labels.log \"main\" }} keeps messages beyond its limits or rules"
           description: "Have its jobs finished, and redrive or drop its dead letters. Adding space loses nothing either. As a last resort, lanyinglog group seek --to new discards the backlog."
       - alert: LanyinglogDiskLow
         expr: min by (cluster, instance) (lanyinglog_disk_free_bytes / lanyinglog_disk_bytes) < 0.15

@@ -168,6 +168,8 @@ def _log(status: NodeStatus, figures: Figures) -> Iterator[Metric]:
     yield gauge("kept_bytes", "Bytes of retained entries.", figures.kept_bytes)
     text = "Bytes beyond the retention limits that are kept for the group that lags most. Leader only."
     yield gauges("retention_held_bytes", text, "group", figures.held_bytes)
+    text = "Retention rules whose messages are kept beyond their age for this group. Leader only."
+    yield gauges("retention_held_rules", text, "group", figures.held_rules)
     yield gauge("tables", "Tables that had rows at the last checkpoint, at most 5 s ago.", len(figures.tables))
     yield gauge("table_rows", "Rows in all tables.", sum(table.rows for table in figures.tables))
     yield gauge("table_bytes", "Bytes of the rows in all tables.", sum(table.bytes for table in figures.tables))

@@ -130,6 +130,7 @@ async def open_shop(*, limit=LIMIT, creator=BACKEND, **options):
     async with log_cluster(1) as cluster:
         coordinator = GroupCoordinator(cluster.leader.service)
         cluster.nursery.start_soon(coordinator.run)
+        cluster.nursery.start_soon(cluster.leader.service.watermarks.run)
         term = await coordinator.term()
         shop = Shop(cluster.leader, coordinator)
         options = {"filters": ["orders.>"], **options}
