@@ -165,6 +165,8 @@ class Plan:
     """Whether the group has one worker, whose order is checked (`make_order_plan`)."""
     hold: bool = False
     """Whether workers stay away, and dead letters wait, under a tight limit of retention (`make_hold_plan`)."""
+    rules: bool = False
+    """Whether topics have their own lifetimes, which an operator changes (`make_rules_plan`)."""
     keys: bool = False
     """Whether applications repeat idempotency keys."""
     reads: bool = False
@@ -213,6 +215,7 @@ class Plan:
         where += ", with increments" if self.stock else ""
         where += ", with jobs of mixed length" if self.jobs else ""
         where += ", with workers that stay away" if self.hold else ""
+        where += ", with retention rules" if self.rules else ""
         where += ", with repeated keys" if self.keys else ""
         where += ", with linearizable reads" if self.reads else ""
         where += ", with conditions" if self.conditions else ""
@@ -376,6 +379,14 @@ def make_hold_plan(seed: int, rng: random.Random) -> Plan:
     return plan
 
 
+def make_rules_plan(seed: int, rng: random.Random) -> Plan:
+    """Like `make_hold_plan`, but rules take the place of the log's limit. In a third, the clients use edges."""
+    plan = replace(make_hold_plan(seed, rng), rules=True, keep_messages=None)
+    if rng.random() < 1 / 3:
+        plan.edges, plan.upgrades = rng.choice((1, 2)), False
+    return plan
+
+
 def make_keys_plan(seed: int, rng: random.Random) -> Plan:
     """A plan with the usual faults, in which applications repeat idempotency keys. Half are upgrades."""
     plan = _plan_on_trio(seed, rng, election_timeouts_s=(1.0,))
@@ -416,6 +427,8 @@ def add_conditions(plan: Plan, wanted: bool | None) -> Plan:
     """
     rng = random.Random(f"{plan.seed} conditions")
     is_chosen = rng.random() < CONDITIONS_SHARE
+    if plan.rules:  # the model of conditions knows no expiry by topic
+        return plan
     if is_chosen if wanted is None else wanted:
         plan.conditions, plan.slow_conditions = True, rng.random() < 0.4
         producers = max(1, plan.producers - 1)
@@ -454,6 +467,7 @@ EXTRA_RUNS = {
     "slots": ExtraRun("with jobs of mixed length", make_jobs_plan, 29, 13),
     "order": ExtraRun("with a sole worker", make_order_plan, 31, 21),
     "hold": ExtraRun("with workers that stay away", make_hold_plan, 17, 12),
+    "rules": ExtraRun("with retention rules", make_rules_plan, 14, 9),
     "keys": ExtraRun("with repeated idempotency keys", make_keys_plan, 13, 5),
     "reads": ExtraRun("with linearizable reads", make_reads_plan, 11, 3),
     "distant": ExtraRun("between distant nodes", make_distant_plan, 9, 7),

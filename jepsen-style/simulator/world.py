@@ -115,7 +115,7 @@ class World:
         self._mqtt = MqttWorkload(cluster, self._nemesis) if plan.mqtt else None
         self._logs = LogOperator(cluster, self._nemesis, self.clients.producers) if plan.logs else None
         self._edge_faults = EdgeFaults(cluster, self._nemesis)
-        self._visitors = EdgeVisitors(cluster) if plan.edges else None
+        self._visitors = EdgeVisitors(cluster) if plan.edges and not plan.rules else None
 
     def run(self) -> None:
         """Runs all phases. Raises the `Violation` that ends the run."""
@@ -146,6 +146,7 @@ class World:
             RollingUpgrade(self.cluster).begin()
         if self._visitors is not None:
             self._visitors.start()
+        if self.env.plan.edges:
             self._edge_faults.begin()
 
     def finish(self) -> None:
@@ -157,7 +158,9 @@ class World:
         self._finish_clients(liveness)
         if self._mqtt is not None:
             self._finish_mqtt(self._mqtt, liveness)
-        if self.env.plan.hold:
+        if self.env.plan.rules:
+            self._finish_rules(liveness)
+        elif self.env.plan.hold:
             self._finish_retention(liveness)
         self._stage_scenarios(liveness)
         self._check_convergence(liveness)
@@ -203,6 +206,13 @@ class World:
             liveness.within("the log is within its limit", lambda: holds.is_within_limit)
         except Violation as violation:
             raise Violation("retention goes on", f"{holds.describe()}; {violation.detail}") from None
+
+    def _finish_rules(self, liveness: LivenessChecker) -> None:
+        rules = self.clients.applications.rules
+        try:
+            liveness.within("all messages but the kept ones have expired", lambda: not rules.overdue)
+        except Violation as violation:
+            raise Violation("rules go on", f"the seqs {rules.overdue[:9]} remain; {violation.detail}") from None
 
     def _finish_logs(self, operator: LogOperator, liveness: LivenessChecker) -> None:
         try:
@@ -266,6 +276,7 @@ _KINDS = {
     "stock": "with increments",
     "jobs": "with jobs of mixed length",
     "hold": "with workers that stay away",
+    "rules": "with retention rules",
     "keys": "with repeated keys",
     "reads": "with linearizable reads",
     "conditions": "with conditions",

@@ -4,8 +4,8 @@ A group *holds* from the entry after which it exists. Its own option is not aske
 
 | rule | meaning |
 |---|---|
-| jobs are held | no trim removes a job that is open, or a dead letter that is redriven |
-| dead letters are held | no trim removes a pending dead letter |
+| jobs are held | no trim or rule removes a job that is open, or a dead letter that is redriven |
+| dead letters are held | no trim or rule removes a pending dead letter |
 | nothing is lost | each other job was finished by a worker, or dropped by the operator as a dead letter |
 | retention goes on | when all that is over, the log shrinks to its limit, also beside a group without workers |
 """
@@ -46,7 +46,7 @@ class HoldChecker:
         self._committed_log = committed_log
         self._machine = StateMachine()
         self._groups: list[_WatchedGroup] = []
-        self._first_seq = 1  # as of the last check
+        self._first_seq, self._rules = 1, self._machine.rules.rules  # as of the last check
 
     def watch(self, name: str, filters: Sequence[str], is_finished: Callable[[int], bool]) -> None:
         """Checks the group ``name``. ``is_finished`` says whether an application has ended the job with a seq."""
@@ -58,6 +58,7 @@ class HoldChecker:
         if state is None:
             return []
         first_seq = self._machine.log_start.first_seq
+        first_seq = max(first_seq, self._rules.watermark_of(DEAD + name) + 1)
         return [seq for start, stop in state.letters for seq in range(max(start, first_seq), stop)]
 
     # ------------------------------------------------------------------------------------------------------ the log
@@ -80,20 +81,27 @@ class HoldChecker:
                 group.jobs[message.seq] = message.seq
 
     def _check_trim(self) -> None:
-        first_seq = self._machine.log_start.first_seq
-        if first_seq == self._first_seq:
+        first_seq, rules = self._machine.log_start.first_seq, self._machine.rules.rules
+        if first_seq == self._first_seq and rules is self._rules:
             return
-        self._first_seq = first_seq
+        self._first_seq, self._rules = first_seq, rules
         for group in self._groups:
-            removed = [seq for seq in group.jobs.values() if seq < first_seq]
-            group.jobs = {job: seq for job, seq in group.jobs.items() if seq >= first_seq}
+            removed = [seq for seq in group.jobs.values() if self._is_removed(seq)]
+            group.jobs = {job: seq for job, seq in group.jobs.items() if not self._is_removed(seq)}
             if group.holds:
                 for seq in removed:
                     self._check_removed(group, seq)
 
+    def _is_removed(self, seq: int) -> bool:
+        if seq < self._first_seq:
+            return True
+        return seq <= self._rules.highest and seq <= self._rules.watermark_of(
+            self._committed_log.messages[seq - 1].topic
+        )
+
     def _check_removed(self, group: _WatchedGroup, seq: int) -> None:
         state = self._machine.groups.table[group.name]
-        detail = f"{group.name}: the log begins at seq {self._first_seq}, and needs message {seq}"
+        detail = f"{group.name}: retention has removed message {seq}, which it needs"
         if state.is_open(seq):
             self._env.fail(Violation("jobs are held", detail))
         elif seq in state.letters:

@@ -5,11 +5,20 @@ from __future__ import annotations
 from simulator.checkers.consumer_groups import DeliveryChecker
 from simulator.checkers.group_changes import GroupChangeChecker
 from simulator.checkers.holds import HoldChecker
+from simulator.checkers.rules import RuleChecker
 from simulator.checkers.stock import StockChecker
 from simulator.cluster.cluster import Cluster
 from simulator.nemesis.faults import Nemesis
 from simulator.plan import CONDITIONAL_WRITERS
-from simulator.workloads import absent_workers, group_changes, http_clients, mixed_jobs, repeated_keys, sole_worker
+from simulator.workloads import (
+    absent_workers,
+    group_changes,
+    http_clients,
+    lifetimes,
+    mixed_jobs,
+    repeated_keys,
+    sole_worker,
+)
 from simulator.workloads.application import Application
 from simulator.workloads.conditional_client import ConditionalClient
 from simulator.workloads.conditional_writers import ConditionalWriter, Races
@@ -50,6 +59,10 @@ class Applications:
             self.all += absent_workers.make_applications(cluster, nemesis, self.holds)
         if checker.groups or cluster.env.plan.hold:
             cluster.committed_log.observers.append(self.holds)
+        self.rules = RuleChecker(cluster.env, cluster.committed_log)
+        if cluster.env.plan.rules:
+            cluster.committed_log.observers.append(self.rules)
+            self.all += lifetimes.make_applications(cluster, nemesis, self.rules)
         self._changes: GroupChangeChecker | None = None
         if cluster.env.plan.group_changes:
             self._changes = GroupChangeChecker(cluster.env, cluster.committed_log)
