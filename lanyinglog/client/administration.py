@@ -151,15 +151,26 @@ class AdministrationCalls(ABC):
         """
         return await self.ask("log_info")
 
-    async def set_retention(self, /, **limits: float | timedelta | None) -> dict[str, Any]:
+    async def set_retention(
+        self, /, *, topics: str | None = None, remove: bool = False, **limits: float | timedelta | None
+    ) -> dict[str, Any]:
         """Sets the retention limits ``age_s``, ``bytes`` and ``messages``. Messages beyond a limit are removed.
 
         None removes a limit, and an omitted one is unchanged. Returns the same as `log_info`. Raises `BadRequest` for
         an invalid limit.
+
+        With the filter ``topics`` it sets a rule, which gives those topics their own ``age_s``, or with None no age.
+        The narrowest rule decides, and the log's own limits still apply. ``remove=True`` takes the rule away.
         """
         if "age_s" in limits:
             limits["age_s"] = whole_seconds(limits["age_s"])
-        return await self.ask("log_set", **limits)
+        if topics is None:
+            if remove:
+                raise BadRequest("remove needs the topics of a rule")
+            return await self.ask("log_set", **limits)
+        if list(limits) != ([] if remove else ["age_s"]):
+            raise BadRequest("a rule for topics takes either age_s or remove=True, and no other limit")
+        return await self.ask("rule_set", topics=check_filter(topics), remove=remove, **limits)
 
     async def set_table(self, table: str, *, max_age: float | timedelta | None) -> None:
         """Lets each row of ``table`` expire ``max_age`` seconds after its last write, also those that it has now.

@@ -20,6 +20,7 @@ from lanyinglog.cli.terminal.units import (
     shown_size,
     spelt_age,
 )
+from lanyinglog.cli.topic_rules import confirm_rule, print_rules, rule_change
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.diagnostics.holds import advice_for_hold, why_held
 from lanyinglog.diagnostics.reports import LogReport
@@ -27,7 +28,7 @@ from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, Tr
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.format.routes import MAIN, Routes, in_words
-from lanyinglog.format.topics import key_prefixes, matcher
+from lanyinglog.format.topics import check_filter, key_prefixes, matcher
 from lanyinglog.text import values
 
 _COLUMNS = ("limit", "maximum", "current")
@@ -45,7 +46,7 @@ def log() -> None:
 @log_option("The log to show, or all its parts.  [main]")
 @with_connect()
 def info(connect: Connect, form: str, log: str | None) -> None:
-    """Show retention limits and current usage, as seen by the leader."""
+    """Show retention limits and rules, and current usage, as seen by the leader."""
     with connect() as client:
         for name in names_of(client, log):
             _print(client.log(name).log_info(), form)
@@ -62,19 +63,39 @@ def _limit(name: str, what: str) -> Decorator[Any]:
 @_limit("age", "message age, such as 7d; older messages are removed")
 @_limit("bytes", "log size, such as 256MB; the oldest messages are removed")
 @_limit("messages", "message count; the oldest messages are removed")
+@click.option("--topics", metavar="FILTER", help="Give only these topics the age, or with --no-max-age none.")
+@click.option("--remove-rule", is_flag=True, help="With --topics, let them follow the rule around them again.")
 @log_option("The same as NAME.")
 @click.option("--yes", is_flag=True, help="Do not ask before deleting stored messages.")
 @with_connect()
-def set_limits(name: str | None, connect: Connect, form: str, log: str | None, yes: bool, **limits: Any) -> None:
+def set_limits(
+    name: str | None,
+    connect: Connect,
+    form: str,
+    log: str | None,
+    topics: str | None,
+    remove_rule: bool,
+    yes: bool,
+    **limits: Any,
+) -> None:
     """Change the retention limits of the log NAME, or of main. Limits that you do not specify are unchanged.
 
     Messages beyond a limit are deleted permanently, as soon as no group holds them. If there are any, it asks first.
+
+    With --topics it sets a rule, which gives those topics their own age. The narrowest rule decides for each topic,
+    and the log's own limits still apply to all. Expired messages stay on disk until those limits have passed them.
     """
     if name is not None and log not in (None, name):
         raise ConfigError(f"NAME is {name}, but --log is {log}: give one of them")
     if name is not None:
         log = name
-    if not (changes := limits_in(limits)):
+    changes = limits_in(limits)
+    if topics is not None:
+        _set_rule(rule_change(check_filter(topics), changes, remove=remove_rule), log, connect, form, yes=yes)
+        return
+    if remove_rule:
+        raise ConfigError("--remove-rule needs --topics")
+    if not changes:
         raise ConfigError("nothing to change: give --max-age, --max-bytes, --max-messages or their --no- forms")
     with connect() as client:
         parts = [client.log(part) for part in names_of(client, log)]
@@ -83,6 +104,15 @@ def set_limits(name: str | None, connect: Connect, form: str, log: str | None, y
         for part in parts:
             _print(part.set_retention(**changes), form)
         warn_if_never_reached(client, changes.get("bytes"), form)
+
+
+def _set_rule(change: Mapping[str, Any], log: str | None, connect: Connect, form: str, *, yes: bool) -> None:
+    with connect() as client:
+        parts = [client.log(part) for part in names_of(client, log)]
+        if not yes:
+            confirm_rule(parts, change)
+        for part in parts:
+            _print(part.set_retention(**change), form)
 
 
 def _confirm_limits(log: str, parts: Sequence[Client], changes: Mapping[str, int | None]) -> None:
@@ -121,7 +151,7 @@ def _count_younger(client: Client, info: Mapping[str, Any], age_s: int) -> int:
     """How many messages of the log of ``info`` are younger than ``age_s``, or 0 if it can't be read."""
     since = values.as_datetime(max(0, time.time_ns() - age_s * 10**9))
     try:
-        with client.subscribe(start=since) as younger:
+        with client.subscribe(start=since, skip_expired=True) as younger:
             return int(info["last_seq"] - younger.next_seq + 1)  # its first message would omit those of "$" topics
     except Trimmed:  # retention has passed that time already
         return int(info["messages"])
@@ -214,6 +244,9 @@ def _print(info: dict[str, Any], form: str) -> None:
             }
         )
     output.print_table(rows, _COLUMNS)
+    if info.get("rules"):
+        output.echo("")
+        print_rules(info["log"], info["rules"])
     output.note(
         f"seq {info['first_seq']} to {info['last_seq']}; the leader's data file is {shown_size(info['file_bytes'])}"
     )

@@ -1,0 +1,85 @@
+"""The retention rules of ``log set --topics`` and ``log info``: checks a change, asks before it, and lists them."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, cast
+
+from lanyinglog.cli.connect import Client
+from lanyinglog.cli.terminal import output
+from lanyinglog.cli.terminal.units import shown_age, spelt_age
+from lanyinglog.diagnostics.holds import advice_for_hold, why_held
+from lanyinglog.diagnostics.reports import LogReport
+from lanyinglog.errors import ConfigError, LanyingError
+from lanyinglog.format.retention_rules import ALL_TOPICS, Rule, Rules
+from lanyinglog.text import values
+
+_COLUMNS = ("topics", "max_age", "first_seq", "held_by")
+
+
+def rule_change(topics: str, limits: Mapping[str, int | None], *, remove: bool) -> dict[str, Any]:
+    """The arguments of `Client.set_retention` for the options of ``log set --topics``."""
+    if limits.keys() - {"age_s"}:
+        raise ConfigError("--topics takes only an age: bytes and messages are limits of the whole log")
+    if remove == bool(limits):
+        raise ConfigError("with --topics, give one of --max-age, --no-max-age and --remove-rule")
+    if remove:
+        return {"topics": topics, "remove": True}
+    return {"topics": topics, "age_s": limits["age_s"]}
+
+
+def confirm_rule(parts: Sequence[Client], change: Mapping[str, Any]) -> None:
+    """Asks if ``change`` makes stored messages expire. Those that a group holds count, because they expire later."""
+    topics = change["topics"]
+    for part in parts:
+        try:
+            age_s = _shorter_age(part, change)
+            if age_s is None or not _has_older(part, topics, age_s):
+                continue
+            question = f"Permanently remove the messages of {topics} that are older than {spelt_age(age_s)}"
+        except LanyingError:  # the permission to set a rule does not include that to read its topics
+            question = f"Permanently remove any messages of {topics} that are beyond their new age"
+        output.confirm(f"{question}? Topics with a narrower rule keep theirs.")
+        return
+
+
+def _shorter_age(part: Client, change: Mapping[str, Any]) -> int | None:
+    """The age that ``change`` gives its topics, if that is shorter than their present one."""
+    rules = Rules(Rule(row["topics"], row["max_age_s"]) for row in rules_of(part))
+    topics = change["topics"]
+    before = rules.deciding(topics)
+    after = rules.around(topics) if change.get("remove") else Rule(topics, change["age_s"])
+    if after is None or after.age_s is None:
+        return None
+    if before is not None and after.age_s >= (before.age_s or math.inf):
+        return None
+    return after.age_s
+
+
+def _has_older(part: Client, topics: str, age_s: int) -> bool:
+    cutoff = values.as_datetime(max(0, time.time_ns() - age_s * 10**9))
+    if topics == ALL_TOPICS:  # as a rule it has reserved topics too, which no subscriber of it gets
+        with part.subscribe(start=cutoff, skip_expired=True) as younger:
+            return bool(younger.next_seq > part.log_info()["first_seq"])
+    with part.subscribe(topics, start="first", until=cutoff) as older:
+        return next(iter(older), None) is not None
+
+
+def rules_of(part: Client) -> list[dict[str, Any]]:
+    return list(part.log_info().get("rules", ()))
+
+
+def print_rules(log: str, rules: Sequence[Mapping[str, Any]]) -> None:
+    """Prints the table of a log's ``rules``, and what to do about those that are held back."""
+    rows = [
+        {**rule, "max_age": "none" if rule["max_age_s"] is None else shown_age(rule["max_age_s"])} for rule in rules
+    ]
+    output.print_table(rows, _COLUMNS)
+    for rule in rules:
+        if rule["held_by"] is not None:
+            report = cast(LogReport, {**rule, "log": log})
+            output.note(
+                f"{rule['topics']} is kept beyond its age, because {why_held(report)}: {advice_for_hold(report)}"
+            )
