@@ -13,7 +13,7 @@ from lanyinglog.groups.fate_admin import FateAdmin
 from lanyinglog.groups.letter_admin import LetterAdmin
 from lanyinglog.wire.groups import AckKind
 
-pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.trio
 AGE_S = 20
 
 
@@ -36,7 +36,7 @@ async def missed(shop, group="billing"):
     return (await shop.admin.group_info(group))["missed"]
 
 
-async def test_a_group_holds_the_rule_of_its_topics_from_its_first_job_and_no_other_rule():
+async def test_a_group_holds_the_rule_of_its_topics_from_its_first_job_and_no_other_rule(autojump_clock):
     async with open_shop(limit=None) as shop:
         await give_age(shop, "orders.>", ">")
         done, _, job, tick = [await shop.publish(topic) for topic in ("orders.eu", "ticks") * 2]
@@ -52,7 +52,7 @@ async def test_a_group_holds_the_rule_of_its_topics_from_its_first_job_and_no_ot
 
 
 @pytest.mark.parametrize("has_worker", [False, True])
-async def test_an_idle_group_holds_nothing_and_is_never_named_in_a_log_without_limits(has_worker):
+async def test_an_idle_group_holds_nothing_and_is_never_named_in_a_log_without_limits(has_worker, autojump_clock):
     async with open_shop(limit=None) as shop:
         if has_worker:
             await shop.worker()
@@ -65,7 +65,7 @@ async def test_an_idle_group_holds_nothing_and_is_never_named_in_a_log_without_l
         assert await missed(shop) == 0
 
 
-async def test_idle_groups_share_their_searches_and_each_stops_at_its_own_job(monkeypatch):
+async def test_idle_groups_share_their_searches_and_each_stops_at_its_own_job(monkeypatch, autojump_clock):
     searches, first_matching = [], holding.first_matching
 
     async def counted(*arguments):
@@ -85,7 +85,7 @@ async def test_idle_groups_share_their_searches_and_each_stops_at_its_own_job(mo
         assert len(searches) < 30
 
 
-async def test_a_dead_letter_outlives_its_job_and_holds_its_own_rule_until_it_is_finished():
+async def test_a_dead_letter_outlives_its_job_and_holds_its_own_rule_until_it_is_finished(autojump_clock):
     async with open_shop(limit=None) as shop:
         await give_age(shop, "orders.>", "$dead.>")
         job, worker = await shop.publish("orders.eu"), await shop.worker()
@@ -104,7 +104,7 @@ async def test_a_dead_letter_outlives_its_job_and_holds_its_own_rule_until_it_is
         assert await missed(shop) == 0
 
 
-async def test_a_group_without_hold_goes_on_and_counts_what_has_expired():
+async def test_a_group_without_hold_goes_on_and_counts_what_has_expired(autojump_clock):
     async with open_shop(limit=None, hold=False) as shop:
         await give_age(shop, "orders.>")
         await shop.publish("orders.eu", 3)
@@ -116,7 +116,7 @@ async def test_a_group_without_hold_goes_on_and_counts_what_has_expired():
         assert (shop.group.missed, await missed(shop)) == (3, 3)
 
 
-async def test_a_group_never_counts_what_a_rule_for_other_topics_has_removed():
+async def test_a_group_never_counts_what_a_rule_for_other_topics_has_removed(autojump_clock):
     async with open_shop(limit=None, hold=False) as shop:
         await give_age(shop, "ticks")
         job, _ = await shop.publish("orders.eu"), await shop.publish("ticks", 5)
@@ -125,7 +125,7 @@ async def test_a_group_never_counts_what_a_rule_for_other_topics_has_removed():
         assert await missed(shop) == 0
 
 
-async def test_a_group_of_several_rules_gets_the_jobs_that_remain_and_a_clear_hides_no_later_loss():
+async def test_a_group_of_several_rules_gets_the_jobs_that_remain_and_a_clear_hides_no_later_loss(autojump_clock):
     async with open_shop(limit=None, hold=False) as shop:
         await give_age(shop, "orders.test")
         job, _ = await shop.publish("orders.eu"), await shop.publish("orders.test", 5)
@@ -142,7 +142,7 @@ async def test_a_group_of_several_rules_gets_the_jobs_that_remain_and_a_clear_hi
         assert await missed(shop) == 1
 
 
-async def test_a_queued_job_is_not_delivered_once_it_has_expired():
+async def test_a_queued_job_is_not_delivered_once_it_has_expired(autojump_clock):
     async with open_shop(limit=None, hold=False) as shop:
         await give_age(shop, "orders.>")
         worker = await shop.worker()
@@ -151,7 +151,9 @@ async def test_a_queued_job_is_not_delivered_once_it_has_expired():
         assert (await worker.take(), await missed(shop)) == ([], 1)
 
 
-async def test_expired_dead_letters_and_failed_jobs_are_missed_and_hold_nothing_when_the_group_gets_hold():
+async def test_expired_dead_letters_and_failed_jobs_are_missed_and_hold_nothing_when_the_group_gets_hold(
+    autojump_clock,
+):
     async with open_shop(limit=None, hold=False) as shop:
         await give_age(shop, ">")
         failed = await shop.publish("orders.eu")
@@ -171,7 +173,9 @@ async def test_expired_dead_letters_and_failed_jobs_are_missed_and_hold_nothing_
 
 
 @pytest.mark.parametrize(("filter", "first", "hint"), [("orders.test", 3, "3"), ("orders.>", 1, None)])
-async def test_a_position_that_a_watermark_has_passed_is_refused_and_first_begins_after_the_floor(filter, first, hint):
+async def test_a_position_that_a_watermark_has_passed_is_refused_and_first_begins_after_the_floor(
+    filter, first, hint, autojump_clock
+):
     async with open_shop(limit=None, hold=False) as shop:
         await give_age(shop, "orders.test")
         for topic in ("orders.eu", "orders.test"):

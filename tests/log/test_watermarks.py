@@ -13,7 +13,7 @@ from lanyinglog.format import codec
 from lanyinglog.format.retention_rules import RULES_MAX
 from lanyinglog.wire.replies import FRAME_BYTES_MAX
 
-pytestmark = [pytest.mark.trio, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.trio
 
 
 class Log(Shop):
@@ -33,7 +33,7 @@ async def open_log():
         yield Log(cluster.leader)
 
 
-async def test_a_watermark_is_the_end_of_the_newest_old_run_of_its_own_topics():
+async def test_a_watermark_is_the_end_of_the_newest_old_run_of_its_own_topics(autojump_clock):
     async with open_log() as log:
         for topics, age_s in ((">", 20), ("orders.>", None), ("chat.>", 20), ("unused", 1)):
             await log.rule_set(topics, age_s)
@@ -46,7 +46,7 @@ async def test_a_watermark_is_the_end_of_the_newest_old_run_of_its_own_topics():
         assert log.watermarks == {">": 5, "orders.>": 0, "chat.>": 3, "unused": 0}
 
 
-async def test_a_watermark_moves_at_once_after_its_rule_is_set_and_then_once_a_minute():
+async def test_a_watermark_moves_at_once_after_its_rule_is_set_and_then_once_a_minute(autojump_clock):
     async with open_log() as log:
         for _ in range(90):
             await log.publish("ticks")
@@ -60,7 +60,7 @@ async def test_a_watermark_moves_at_once_after_its_rule_is_set_and_then_once_a_m
         assert len(set(seen)) == 3
 
 
-async def test_nothing_expires_by_a_clock_that_has_jumped_until_it_has_been_steady():
+async def test_nothing_expires_by_a_clock_that_has_jumped_until_it_has_been_steady(autojump_clock):
     async with open_log() as log:
         await log.rule_set("ticks", 30)
         await trio.sleep(40)
@@ -72,7 +72,7 @@ async def test_nothing_expires_by_a_clock_that_has_jumped_until_it_has_been_stea
         assert log.watermarks == {"ticks": 1}
 
 
-async def test_a_message_from_the_future_expires_when_the_node_has_had_it_for_its_age():
+async def test_a_message_from_the_future_expires_when_the_node_has_had_it_for_its_age(autojump_clock):
     async with open_log() as log:
         await log.rule_set("ticks", 30)
         log.node.wall_error_s = 86_400
@@ -85,7 +85,7 @@ async def test_a_message_from_the_future_expires_when_the_node_has_had_it_for_it
 
 
 @pytest.mark.parametrize(("is_drill", "has_space", "watermark"), [(True, True, 0), (False, False, 1)])
-async def test_messages_expire_on_a_full_disk_but_not_in_a_drill(is_drill, has_space, watermark):
+async def test_messages_expire_on_a_full_disk_but_not_in_a_drill(is_drill, has_space, watermark, autojump_clock):
     async with open_log() as log:
         await log.rule_set("ticks", 5)
         await log.publish("ticks")
@@ -96,7 +96,7 @@ async def test_messages_expire_on_a_full_disk_but_not_in_a_drill(is_drill, has_s
 
 
 @pytest.mark.parametrize("age_s", [None, 2], ids=["it is behind", "it is ahead"])
-async def test_a_removed_rule_follows_the_rule_around_it_and_then_goes(age_s):
+async def test_a_removed_rule_follows_the_rule_around_it_and_then_goes(age_s, autojump_clock):
     async with open_log() as log:
         await log.rule_set(">", 10)
         await log.rule_set("chat", age_s)
@@ -110,7 +110,7 @@ async def test_a_removed_rule_follows_the_rule_around_it_and_then_goes(age_s):
         assert list(log.watermarks) == [">"]
 
 
-async def test_a_removed_rule_without_one_around_it_stays_until_the_log_begins_after_its_watermark():
+async def test_a_removed_rule_without_one_around_it_stays_until_the_log_begins_after_its_watermark(autojump_clock):
     async with open_log() as log:
         await log.rule_set("chat", 2)
         await log.publish("chat")
@@ -124,7 +124,7 @@ async def test_a_removed_rule_without_one_around_it_stays_until_the_log_begins_a
         assert log.watermarks == {}
 
 
-async def test_the_most_rules_with_the_longest_names_fit_a_reply():
+async def test_the_most_rules_with_the_longest_names_fit_a_reply(autojump_clock):
     async with open_log() as log:
         for number in range(RULES_MAX):
             info = await log.rule_set(f"{number:03}." + "x" * 251, 86_400)
