@@ -84,7 +84,7 @@ PARTS: Sequence[tuple[bytes, type[Part], Mapping[int, Callable[[Any, bytes, Appl
     (LOGS_PART, LogTable, {KIND_LOGS: LogTable.change}),
     (b"a", AuditTrail, {KIND_AUDIT: AuditTrail.record}),
     (b"w", Receipts, {KIND_ABORT: Receipts.abort}),
-    (b"x", RetentionRules, {KIND_RULE: RetentionRules.change, KIND_WATERMARK: RetentionRules.expire}),
+    (b"y", RetentionRules, {KIND_RULE: RetentionRules.change, KIND_WATERMARK: RetentionRules.expire}),
 )
 """For each part of the state: the prefix of its row keys, and the kinds of commands that change it. A command may
 return a number, which its sender receives instead of a timestamp.

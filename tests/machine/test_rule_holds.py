@@ -13,6 +13,7 @@ from lanyinglog.machine.groups import Group, encode_change
 from lanyinglog.machine.mqtt.outbox import OutboxProgress
 from lanyinglog.machine.rule_holds import Hold
 from lanyinglog.machine.rules import RuleChange, Watermark
+from lanyinglog.machine.state_machine import StateMachine
 
 
 def with_rules(*filters):
@@ -75,3 +76,12 @@ def test_a_group_stores_when_its_missed_messages_were_cleared():
     log = Log()
     log.give(KIND_GROUP, encode_change("clear", "g", 0, 1, True))
     assert Group.of_row(log.group.row()).cleared_at == log.machine.applied
+
+
+def test_the_holds_are_the_same_after_a_restart():
+    log = with_rules("orders", "$dead.>")
+    log.transact(1, is_dead_letter=True)
+    restarted = StateMachine()
+    restarted.load(log.machine.applied, log.machine.take_checkpoint().rows.items())
+    expected = {"orders": Hold(2, "g", "jobs"), "$dead.>": Hold(MESSAGES + 1, "g", "dead_letters")}
+    assert restarted.rule_holds.holds() == log.machine.rule_holds.holds() == expected
