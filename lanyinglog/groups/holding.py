@@ -104,10 +104,10 @@ class HoldingGroups:
                 if topics in wanted_seqs:
                     wanted[topics] = wanted_seqs[topics], hold.seq
         middles: _Middles = {}
-        for topics, (wanted_seq, held_seq) in wanted.items():
+        for limit, (wanted_seq, held_seq) in wanted.items():
             middle = (wanted_seq + reader.last_seq + 1) // 2
             if held_seq < middle:
-                middles[topics] = middle
+                middles[limit] = middle
         return middles
 
     def _middle_of(self, name: str, group: Group, middles: _Middles) -> int:

@@ -40,7 +40,7 @@ _log = structlog.get_logger()
 
 
 @dataclass(slots=True)
-class _Progress:
+class _RuleProgress:
     """What this leader has found out about one revision of a rule. Times are monotonic seconds."""
 
     revision: int
@@ -75,7 +75,7 @@ class Watermarks:
         self._driver = driver
         self._store = store
         self._filters: tuple[str, ...] = ()  # of the rules that `_progress` is about
-        self._progress: dict[str, _Progress] = {}
+        self._progress: dict[str, _RuleProgress] = {}
         self._log_limiter = LogLimiter()
 
     @property
@@ -131,10 +131,10 @@ class Watermarks:
             await self._proposer.commit(KIND_WATERMARK, Watermark(topics, rule.revision, seq).encode())
         progress.due_at = now + min(INTERVAL_S_MAX, age_s / 10)
 
-    def _progress_of(self, rule: Rule) -> _Progress:
+    def _progress_of(self, rule: Rule) -> _RuleProgress:
         progress = self._progress.get(rule.topics)
         if progress is None or progress.revision != rule.revision:
-            progress = self._progress[rule.topics] = _Progress(rule.revision)
+            progress = self._progress[rule.topics] = _RuleProgress(rule.revision)
             self.report.wanted_seqs.pop(rule.topics, None)
             self.report.held_rules.pop(rule.topics, None)
         return progress
@@ -158,7 +158,7 @@ class Watermarks:
         by_arrivals = applier.trimmer.arrivals.last_seq_before(clock.now - age_s)
         return min(max(by_timestamps, by_arrivals), self._reader.last_seq)
 
-    async def _wanted_watermark(self, rules: Rules, rule: Rule, progress: _Progress, old_seq: int) -> int:
+    async def _wanted_watermark(self, rules: Rules, rule: Rule, progress: _RuleProgress, old_seq: int) -> int:
         """The watermark that ``rule`` would get if nothing held it, or 0. Messages up to ``old_seq`` are old enough."""
         if old_seq < progress.searched_seq:  # the clock was set back
             progress.searched_seq = progress.aged_seq = 0
@@ -179,7 +179,7 @@ class Watermarks:
             await self._reader.step_back(search)
         return 0 if search.left else search.end + 1
 
-    def _note_hold(self, topics: str, progress: _Progress, hold: Hold | None) -> None:
+    def _note_hold(self, topics: str, progress: _RuleProgress, hold: Hold | None) -> None:
         """Notes the ``hold`` that keeps a message of a rule beyond its age, and reports it after `HELD_S_MIN`."""
         report, now = self.report, trio.current_time()
         report.held_rules.pop(topics, None)

@@ -176,3 +176,10 @@ tests:
       - {expr: &further 'count by (alertname) (ALERTS)', eval_time: 5m, exp_samples: []}
       - {expr: *further, eval_time: 7m, exp_samples: [{value: 1, labels: '{alertname="LanyinglogNewDeadLetters"}'}]}
       - {expr: *further, eval_time: 18m, exp_samples: []}
+
+  - name: a group that holds back only a rule is named
+    interval: 1m
+    input_series:
+      - {series: 'lanyinglog_retention_held_rules{group="g"}', values: 1 1}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 1m, exp_samples: [{value: 1, labels: 'ALERTS{alertname="LanyinglogRetentionHeldBack", alertstate="firing", group="g", severity="warning"}'}]}

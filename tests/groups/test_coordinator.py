@@ -135,7 +135,7 @@ async def test_a_page_of_groups_fits_into_a_frame_whatever_their_filters_are() -
     table = SortedDict({name: Group(GroupSettings(filters), 1, RangeSet([(0, 1 << 61)])) for name in names})
     lease = SimpleNamespace(is_sure=lambda now: True)
     async with trio.open_nursery() as tasks:
-        service = stub(first_seq=1, last_seq=1 << 60, group_table=table, purged=())
+        service = stub(first_seq=1, last_seq=1 << 60, group_table=table, purged=Purged())
         term = AsyncMock(return_value=CoordinatorTerm(service, cast(Any, lease), tasks))
         page = await GroupAdmin(service, cast(Any, SimpleNamespace(term=term))).groups()
     assert page["more"] and codec.unpack_map(codec.pack(page)) == page
