@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from typing import Any
 
 from lanyinglog.cli.connect import Client
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import shown_age, spelt_age
-from lanyinglog.diagnostics.holds import advice_for_hold, why_held
-from lanyinglog.diagnostics.reports import LogReport
+from lanyinglog.diagnostics.holds import advice_for_hold, hold_of_rule, why_held
+from lanyinglog.diagnostics.reports import LogReport, RuleRow
 from lanyinglog.errors import ConfigError, LanyingError
 from lanyinglog.format.retention_rules import ALL_TOPICS, Rule, Rules
 from lanyinglog.text import values
@@ -47,7 +47,7 @@ def confirm_rule(parts: Sequence[Client], change: Mapping[str, Any]) -> None:
 
 def _shorter_age(part: Client, change: Mapping[str, Any]) -> int | None:
     """The age that ``change`` gives its topics, if that is shorter than their present one."""
-    rules = Rules(Rule(row["topics"], row["max_age_s"]) for row in rules_of(part))
+    rules = Rules(Rule(row["topics"], row["max_age_s"]) for row in part.log_info().get("rules", ()))
     topics = change["topics"]
     before = rules.deciding(topics)
     after = rules.around(topics) if change.get("remove") else Rule(topics, change["age_s"])
@@ -67,19 +67,16 @@ def _has_older(part: Client, topics: str, age_s: int) -> bool:
         return next(iter(older), None) is not None
 
 
-def rules_of(part: Client) -> list[dict[str, Any]]:
-    return list(part.log_info().get("rules", ()))
-
-
-def print_rules(log: str, rules: Sequence[Mapping[str, Any]]) -> None:
-    """Prints the table of a log's ``rules``, and what to do about those that are held back."""
-    rows = [
-        {**rule, "max_age": "none" if rule["max_age_s"] is None else shown_age(rule["max_age_s"])} for rule in rules
-    ]
+def print_rules(info: LogReport) -> None:
+    """Prints the table of a log's rules, and what to do about those that are held back."""
+    rules = info["rules"]
+    rows = [{**rule, "max_age": _age_of(rule)} for rule in rules]
     output.print_table(rows, _COLUMNS)
     for rule in rules:
         if rule["held_by"] is not None:
-            report = cast(LogReport, {**rule, "log": log})
-            output.note(
-                f"{rule['topics']} is kept beyond its age, because {why_held(report)}: {advice_for_hold(report)}"
-            )
+            hold = hold_of_rule(info, rule)
+            output.note(f"{rule['topics']} is kept beyond its age, because {why_held(hold)}: {advice_for_hold(hold)}")
+
+
+def _age_of(rule: RuleRow) -> str:
+    return "none" if rule["max_age_s"] is None else shown_age(rule["max_age_s"])

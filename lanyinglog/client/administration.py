@@ -14,6 +14,7 @@ from lanyinglog.client.fate import fate_of_seq, job_page, newest_fates
 from lanyinglog.client.groups import BackoffSchedule, group_options, seek_target
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.requests import calls, operations
+from lanyinglog.errors import BadRequest
 from lanyinglog.format.fate import FATES_LIMIT, JOBS_LIMIT, Fate, Fates, JobPage
 from lanyinglog.format.groups import check_group
 from lanyinglog.format.results import TopicStat

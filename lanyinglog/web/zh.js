@@ -1,5 +1,8 @@
 // The catalogue for Simplified Chinese (see language.js). A model has translated it. Keep it valid JSON.
 export const reasons = {
+  "First seq": "起始序号",
+  "Held back by": "阻碍清理的消费组",
+  "Maximum age": "最长保留时间",
   "no_device": "该用户没有设备",
   "no_usable_device": "该用户在 {providers} 没有可用的设备",
   "devices_suspended": "该用户的设备均已停用",
@@ -8,6 +11,7 @@ export const reasons = {
   "category_off": "该用户已关闭 {category}",
   "category_refused": "类别 {category} 未设置，而集群只允许已设置的类别",
   "cap_reached": "已达到 {category} 的频次上限（{cap}）",
+  "Retention rules": "保留规则",
   "seen": "该用户已在应用内看过",
   "replaced": "已被 {id} 取代",
   "cancelled": "群发已取消",

@@ -155,7 +155,10 @@ def test_status_and_doctor_find_a_new_cluster_healthy(guide: Guide) -> None:
 @follows("retention.md")
 def test_limits_of_retention_are_set_and_lifted(guide: Guide) -> None:
     client = guide.start_node(NO_PUSHER)
-    guide.run("--no-max-age")
+    guide.run("--max-bytes")
+    guide.run("--topics")
+    rules = {rule["topics"]: rule["max_age_s"] for rule in client.log_info()["rules"]}
+    assert rules == {"chat.>": 180 * 86_400, "chat.support.>": None}
     limits = client.log_info()
     assert (limits["max_bytes"], limits["max_age_s"]) == (30 * 10**9, None)
 

@@ -246,7 +246,7 @@ def _print(info: dict[str, Any], form: str) -> None:
     output.print_table(rows, _COLUMNS)
     if info.get("rules"):
         output.echo("")
-        print_rules(info["log"], info["rules"])
+        print_rules(cast(LogReport, info))
     output.note(
         f"seq {info['first_seq']} to {info['last_seq']}; the leader's data file is {shown_size(info['file_bytes'])}"
     )

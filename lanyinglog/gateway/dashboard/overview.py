@@ -43,6 +43,7 @@ from lanyinglog.errors import LanyingError, Unavailable
 from lanyinglog.format.batch import check_run
 from lanyinglog.format.mqtt_sessions import OUTBOX
 from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.retention_rules import ANY_EXPIRY
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.topics import NAMED_ONLY
 from lanyinglog.gateway.dashboard.panels import panel
@@ -104,6 +105,7 @@ class ClusterOverview(TypedDict):
     groups: GroupListing | None
     groups_checked: int | None
     holds: Sequence[Mapping[str, object]]
+    rules: Sequence[Mapping[str, object]]
     edge: NotRequired[str]
     edges: NotRequired[Sequence[EdgeRow]]
     logs: NotRequired[Sequence[Mapping[str, object]]]
@@ -159,6 +161,7 @@ class Overview:
             groups=None,
             groups_checked=None,
             holds=[],
+            rules=[],
         )
         if self._edge:
             shown["edge"] = self._edge
@@ -176,6 +179,7 @@ class Overview:
         await self._add_from_leaders(leaders, shown, found)
         with panel("retention", found):
             shown["holds"] = _holds(leaders)
+            shown["rules"] = _rules(leaders)
         if surveyed.logs:
             with panel("the logs", found):
                 logs = {MAIN: rows} | {log.name: log.rows for log in surveyed.logs}
@@ -236,7 +240,9 @@ class Overview:
         seq = self._reader.last_seq
         if seq != self._last_message[0]:
             try:
-                page = await self._reader.read(after=seq - 1, filters=_EVERY_TOPIC, messages_max=1, bytes_max=1)
+                page = await self._reader.read(
+                    after=seq - 1, filters=_EVERY_TOPIC, messages_max=1, bytes_max=1, accepted=ANY_EXPIRY
+                )
             except LanyingError:
                 return None  # retention has removed it
             self._last_message = seq, page.items[0].timestamp if page.items else None
@@ -248,7 +254,9 @@ class Overview:
         last_seq = self._reader.last_seq
         after = max(self._sampled, last_seq - SAMPLE_MESSAGES, self._reader.first_seq - 1)
         self._sampled = last_seq
-        page = self._reader.read_now(after=after, filters=[">"], messages_max=SAMPLE_MESSAGES, bytes_max=SAMPLE_BYTES)
+        page = self._reader.read_now(
+            after=after, filters=[">"], messages_max=SAMPLE_MESSAGES, bytes_max=SAMPLE_BYTES, accepted=ANY_EXPIRY
+        )
         counts: Counter[str] = Counter()
         for item in page.items if page is not None else ():
             counts[check_run(bytes(item.run)).topic] += item.count
@@ -277,6 +285,11 @@ def _holds(leaders: Mapping[str, Log]) -> list[dict[str, Any]]:
             hold = {"log": log, "group": name, "bytes": info["held_bytes"], "held_for": info.get("held_for")}
             holds.append(hold | {"advice": advice_for_hold(info, row)})
     return holds
+
+
+def _rules(leaders: Mapping[str, Log]) -> list[dict[str, Any]]:
+    """Returns the retention rules of all logs."""
+    return [{**rule, "log": log} for log, (info, _) in sorted(leaders.items()) for rule in info.get("rules", ())]
 
 
 def _nodes(rows: Iterable[NodeRow], reports: Sequence[NodeReport]) -> list[dict[str, Any]]:

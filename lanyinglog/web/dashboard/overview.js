@@ -7,12 +7,14 @@ import { age, bytes, clock, milliseconds, shareOf, sum, whole } from "./format.j
 import { nameOf, panel } from "./health.js"
 import { showHolds } from "./holds.js"
 import { showRate } from "./rate.js"
+import { showRules } from "./rules.js"
 
 const EDGES_SHOWN = 6
 
 export function refresh({ nodes, logs = [], edges = [], way }) {
   panel(t`the nodes`, () => draw($("nodes"), nodes, nodeRows))
   panel(t`retention`, showHolds)
+  panel(t`retention`, showRules)
   panel("MQTT", () => showMqtt(nodes.filter((node) => node.mqtt?.sessions)))
   panel(t`the logs`, () => showLogs(logs))
   panel(t`the edges`, () => showEdges(edges))
