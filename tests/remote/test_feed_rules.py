@@ -65,6 +65,7 @@ async def test_a_watermark_that_only_the_node_knows_skips_nothing_and_leaves_the
             await expire(cluster.logs.leader.service, "tick", 2)
             with pytest.raises(NoLeader):
                 await outcome(remote, ["tick"])
+        await trio.sleep(0.001)  # or the next ping would count as answered, because it has the time of the last
         assert not remote.purged.rules
         assert await outcome(remote, ["tick"]) == "trimmed 3"
         assert remote.first_seq == 1
