@@ -66,6 +66,7 @@ def shop(tmp_path_factory):
             shell("log create orders --topics orders.> --max-age 30m")
             until(lambda: [row for row in client.table("lanyinglog.archive").scan() if row.text.count('"orders"') == 1])
             client.publish_batch(ORDERS)
+            shell("log set --log orders --topics orders.drafts --max-age 20m --yes")
             client.publish_batch([("large", bytes(900_000))])  # its entry takes two frames
             for key in ("tea", "茶"):
                 client.table("prices").put(key, b"4")
@@ -118,6 +119,8 @@ def test_no_retention_removes_the_limits(shop):
         with closing(LmdbStore.open(shop.directory / "plain" / log, log=log, node="n1", cluster="plain")) as store:
             machine, _ = state_at(store, store.hard_state().commit)
             assert machine.log_start.retention.is_unlimited
+            ages = {rule.topics: rule.age_s for rule in machine.rules.rules}
+            assert ages == ({"orders.drafts": None} if log == "orders" else {})
             assert not list(scan_table(AppliedTables(store, machine), AGES_TABLE))
 
 

@@ -22,6 +22,7 @@ from lanyinglog.format.mqtt_sessions import (
 from lanyinglog.log.mqtt import link as mqtt_link
 from lanyinglog.log.mqtt.admin import MqttAdmin
 from lanyinglog.machine.commands import KIND_MQTT_UPDATE, parse_entry
+from lanyinglog.mqtt.protocol.names import log_patterns
 from lanyinglog.raft.messages import Append, Appended, Forward
 
 pytestmark = pytest.mark.trio
@@ -299,7 +300,7 @@ async def test_expired_retained_messages_are_deleted(autojump_clock) -> None:
 async def test_an_administrator_lists_and_removes_sessions(autojump_clock, monkeypatch) -> None:
     monkeypatch.setattr("lanyinglog.log.mqtt.admin.SESSIONS_PAGE", 2)
     async with log_cluster() as cluster:
-        serving, admin = Serving(cluster.followers[0]), MqttAdmin(cluster.leader.service)
+        serving, admin = Serving(cluster.followers[0]), MqttAdmin(cluster.leader.service, log_patterns)
         epoch = await serving.open("phone", will_delay_s=60)
         await serving.do(SessionUpdate(epoch, subscribe=[NewSubscription("a/#", 1)]))
         await serving.do(OpenSession("bert", "phone", False, 60))

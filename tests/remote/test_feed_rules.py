@@ -56,7 +56,9 @@ async def test_a_remote_log_reads_as_a_node_does(autojump_clock, has_ring):
         assert len(cluster.wires) == (1 if has_ring else 2)
 
 
-async def test_a_watermark_that_only_the_node_knows_skips_nothing_and_leaves_the_logs_start(autojump_clock, monkeypatch):
+async def test_a_watermark_that_only_the_node_knows_skips_nothing_and_leaves_the_logs_start(
+    autojump_clock, monkeypatch
+):
     async with fed_cluster(1) as cluster:
         await cluster.publish("order", "tick", "tick")
         remote = await cluster.remote()

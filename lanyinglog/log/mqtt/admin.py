@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice, takewhile
 from typing import Any
 
@@ -19,7 +19,6 @@ from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
 from lanyinglog.machine.mqtt.commands import encode_duty
 from lanyinglog.machine.mqtt.table import session_name
-from lanyinglog.mqtt.protocol.names import log_filter
 
 SESSIONS_PAGE = 1_000
 PAGE_BYTES = 256 << 10
@@ -32,8 +31,11 @@ RETRY_S = 0.05
 
 
 class MqttAdmin:
-    def __init__(self, service: LogService) -> None:
+    """``patterns_of`` translates an MQTT filter into the log's filters."""
+
+    def __init__(self, service: LogService, patterns_of: Callable[[str], Sequence[str]]) -> None:
         self._service = service
+        self._patterns_of = patterns_of
 
     async def mqtt_sessions(self, after: str | None = None) -> dict[str, Any]:
         """Lists a page of the sessions, sorted by client id."""
@@ -81,8 +83,9 @@ class MqttAdmin:
         subscriptions = self._service.mqtt.sessions.table.subscriptions_of(session)
         if len(subscriptions) > FILTERS_LISTED_MAX:  # it would take too long to translate them all
             return session.position < rules.expiry([">"]).ceiling
-        plain = [log_filter(stored.filter) for stored in subscriptions if not stored.group]
-        return session.position < rules.expiry([pattern for found in plain for pattern in found.patterns]).ceiling
+        names = [stored.filter for stored in subscriptions if not stored.group]
+        patterns = [pattern for name in names for pattern in self._patterns_of(name)]
+        return session.position < rules.expiry(patterns).ceiling
 
     async def mqtt_remove(self, client_id: str, owner: str | None = None) -> dict[str, Any]:
         """Ends a session, as if it had expired. It needs ``owner`` only if several use the client id."""

@@ -22,7 +22,7 @@ ENTRY_COST = 16
 """A message takes about this many times as long to count in its entry as in a segment."""
 
 
-class _Counted(NamedTuple):
+class _SegmentCount(NamedTuple):
     """The hidden ``messages`` of one segment from ``first_seq`` on, as of ``purged``."""
 
     messages: int
@@ -34,7 +34,7 @@ class HiddenCount:
     """Counts the hidden messages of one log. It remembers one count for each of the log's segments."""
 
     def __init__(self) -> None:
-        self._counted: dict[SegmentHead, _Counted] = {}
+        self._counted: dict[SegmentHead, _SegmentCount] = {}
 
     def update(self, view: LogView) -> Steps[int]:
         """Returns how many messages of ``view`` are hidden. If it raises, it can be called again."""
@@ -61,7 +61,7 @@ class HiddenCount:
             messages = yield from _count_again(view, before, head.last_seq)
         if messages is None:
             messages = yield from _count_indexed(view, segment)
-        self._counted[head] = _Counted(messages, first_seq, view.purged)
+        self._counted[head] = _SegmentCount(messages, first_seq, view.purged)
         return messages
 
 
@@ -72,7 +72,7 @@ def _has_same_filters(before: Purged, after: Purged) -> bool:
     return before.filters is after.filters or before.filters == after.filters
 
 
-def _count_again(view: LogView, before: _Counted, last_seq: int) -> Steps[int | None]:
+def _count_again(view: LogView, before: _SegmentCount, last_seq: int) -> Steps[int | None]:
     """Adds to ``before`` what the watermarks have passed since, up to ``last_seq``, by reading those entries. Returns
     None if the segment is faster, or if the entries were trimmed meanwhile.
     """

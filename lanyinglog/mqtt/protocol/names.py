@@ -159,6 +159,11 @@ def log_filter(name: str) -> LogFilter:
     return LogFilter(pattern, parent, share)
 
 
+def log_patterns(name: str) -> tuple[str, ...]:
+    """The log's filters that together match what the MQTT filter ``name`` does. Raises `PacketError`."""
+    return log_filter(name).patterns
+
+
 def is_shared(name: str) -> bool:
     return name.startswith((SHARE_PREFIX, QUEUE_PREFIX))
 

@@ -18,6 +18,7 @@ from lanyinglog.log.mqtt.admin import MqttAdmin
 from lanyinglog.log.tables import limits as table_limits
 from lanyinglog.machine.commands import KIND_MQTT_DUTY, parse_entry
 from lanyinglog.machine.mqtt.commands import decode_duty
+from lanyinglog.mqtt.protocol.names import log_patterns
 from lanyinglog.mqtt.protocol.packets import (
     V5,
     V311,
@@ -431,7 +432,7 @@ async def test_11_clocks_jump_by_weeks_and_retention_passes_an_offline_session(c
     await trim(cluster)
     await cluster.leader.service.admin.log_set(messages=None)
     await cluster.publish(run(b"3"))
-    (row,) = (await MqttAdmin(cluster.leader.service).mqtt_sessions())["rows"]
+    (row,) = (await MqttAdmin(cluster.leader.service, log_patterns).mqtt_sessions())["rows"]
     client = await cluster.connect(cluster.second, keep=True)
     gone = f"1-{cluster.second.service.reader.first_seq - 1}"
     assert row["behind_retention"] and client.connack.session_present

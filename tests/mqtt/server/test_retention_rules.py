@@ -12,6 +12,7 @@ from support.mqtt.several_logs import logs as logs
 from support.watermarks import expire
 
 from lanyinglog.log.mqtt.admin import MqttAdmin
+from lanyinglog.mqtt.protocol.names import log_patterns
 from lanyinglog.mqtt.protocol.packets import Property
 
 pytestmark = pytest.mark.trio
@@ -23,7 +24,7 @@ def runs(*topics: str) -> list[bytes]:
 
 
 async def session_row(service):
-    [row] = (await MqttAdmin(service).mqtt_sessions())["rows"]
+    [row] = (await MqttAdmin(service, log_patterns).mqtt_sessions())["rows"]
     return row
 
 
