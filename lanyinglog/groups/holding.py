@@ -114,7 +114,7 @@ class HoldingGroups:
         """The seq before which a group should settle all, for the limits and rules that it holds."""
         held: set[str | None] = {None}
         if middles.keys() != held:
-            held |= self._reader.purged.rules.concerning(group.settings.filters)
+            held |= self._reader.machine.rule_holds.rules_of_jobs(name)
         if group.dead and group.failed:
             held |= self._reader.purged.rules.concerning((DEAD + name,))
         return max(middles.get(topics, 0) for topics in held)
@@ -130,6 +130,7 @@ class HoldingGroups:
         self._first_failed = {name: job for name, job in self._first_failed.items() if name in reader.holding_groups}
         unread: list[tuple[str, Group]] = []
         flushed: list[ActiveGroup] = []
+        of_idle: list[Settlement] = []
         for name in list(reader.holding_groups):
             await self._budget.spend(1)
             group = reader.group_table.get(name)
@@ -142,12 +143,18 @@ class HoldingGroups:
                     await self._settle_hidden_failure(name, group, middle)
             if group.done.next_missing(reader.first_seq) >= middle:
                 continue
+            await self._budget.spend(4)
             active = self._term.active(name)
+            if active is not None and active.is_idle:  # to wake it would cost several times as much
+                skipped = RangeSet(islice(active.dispatcher.skipped, AT_ONCE_MAX))
+                of_idle.append(Settlement(name, active.dispatcher.group.revision, skipped))
+                continue
             if active is not None:
                 active.flush_skipped()
                 flushed.append(active)
             if (active is None or not active.dispatcher.members) and not self._is_at_first_job(name, group):
                 unread.append((name, group))
+        await self._commit([settlement for settlement in of_idle if settlement.done])
         await self._advance_unread(unread)
         skipping_seq = await self._first_skipping(flushed)
         for topics, middle in middles.items():
@@ -204,6 +211,9 @@ class HoldingGroups:
             for name, group, jobless_seq in await self._search(some):
                 with self._logging_errors(name):
                     settlements += await self._advance(name, group, jobless_seq)
+        await self._commit(settlements)
+
+    async def _commit(self, settlements: Sequence[Settlement]) -> None:
         for part in in_entries(settlements):
             await self._term.commit_settlements(part)
 

@@ -60,6 +60,10 @@ class RuleHolds:
                     oldest[topics] = hold
         return oldest
 
+    def rules_of_jobs(self, name: str) -> _Concerned:
+        """The rules that the jobs of the group ``name`` hold, as of the last call of `holds`."""
+        return self._concerned.get(name, frozenset())
+
     def _of_jobs(self, rules: Rules) -> Iterator[tuple[str, Hold]]:
         self._follow_changes(rules)
         for concerned in self._heaps:
