@@ -56,7 +56,9 @@ async def test_a_remote_log_reads_as_a_node_does(autojump_clock, has_ring):
         assert len(cluster.wires) == (1 if has_ring else 2)
 
 
-async def test_a_watermark_that_only_the_node_knows_skips_nothing_and_leaves_the_logs_start(autojump_clock, monkeypatch):
+async def test_a_watermark_that_only_the_node_knows_skips_nothing_and_leaves_the_logs_start(
+    autojump_clock, monkeypatch
+):
     async with fed_cluster(1) as cluster:
         await cluster.publish("order", "tick", "tick")
         remote = await cluster.remote()
@@ -65,6 +67,7 @@ async def test_a_watermark_that_only_the_node_knows_skips_nothing_and_leaves_the
             await expire(cluster.logs.leader.service, "tick", 2)
             with pytest.raises(NoLeader):
                 await outcome(remote, ["tick"])
+        await trio.sleep(0.001)  # or the next ping would count as answered, because it has the time of the last
         assert not remote.purged.rules
         assert await outcome(remote, ["tick"]) == "trimmed 3"
         assert remote.first_seq == 1
