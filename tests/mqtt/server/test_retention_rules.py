@@ -11,8 +11,9 @@ from support.mqtt.edge_cluster import Cluster
 from support.mqtt.several_logs import logs as logs
 from support.watermarks import expire
 
+from lanyinglog import connect
 from lanyinglog.log.mqtt.admin import MqttAdmin
-from lanyinglog.mqtt.protocol.names import log_patterns
+from lanyinglog.mqtt.protocol.names import group_name, log_patterns
 from lanyinglog.mqtt.protocol.packets import Property
 
 pytestmark = pytest.mark.trio
@@ -120,3 +121,15 @@ async def test_a_shared_subscription_works_under_a_rule_for_all_topics(autojump_
         member = await cluster.connect(cluster.second, keep=True)
         assert await member.payloads(1) == [b"t 2"]
         await member.expect_nothing()
+
+
+async def test_the_group_of_a_shared_subscription_begins_at_its_subscribe_although_some_jobs_expired(autojump_clock):
+    """The leader of ``main`` creates it so in another log, which may have been down since the SUBSCRIBE."""
+    async with mqtt_cluster() as cluster:
+        await cluster.publish(*runs("order", "order", "tick"))
+        await expire(cluster.leader.service, "tick", 3)
+        async with (
+            connect(f"{cluster.leader.name}:1") as client,
+            client.work(group_name("g", (">",)), [">"], mode="shared", start=2) as jobs,
+        ):
+            assert (await anext(jobs)).payload == b"order 2"
