@@ -84,6 +84,10 @@ class Rules:
         self.filters = tuple(self._by_topics)
         self._layout = _layout_of(self.filters)
 
+    def __reduce__(self) -> tuple[type[Rules], tuple[list[Rule]]]:
+        """Copies only the rules. The layout's caches are shared, and can't be pickled."""
+        return Rules, (list(self),)
+
     def __bool__(self) -> bool:
         return bool(self._by_topics)
 

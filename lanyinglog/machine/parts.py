@@ -52,7 +52,7 @@ from lanyinglog.machine.purge import Purges
 from lanyinglog.machine.receipts import Receipts
 from lanyinglog.machine.retention import LogStart
 from lanyinglog.machine.rule_holds import RuleHolds
-from lanyinglog.machine.rules import RetentionRules, check_limits
+from lanyinglog.machine.rules import RetentionRules
 from lanyinglog.machine.state_part import ApplyContext, Part
 from lanyinglog.machine.tables import BatchChanges, TableChanges
 from lanyinglog.machine.tokens.access import Access
@@ -103,14 +103,13 @@ class StateParts:
         self.groups: Groups = self.parts[Groups]
         self.log_start.held_seq = self.groups.held_seq
         self.rules: RetentionRules = self.parts[RetentionRules]
-        self.rules.limits = lambda: self.log_start.retention
-        self.log_start.check_limits = lambda limits: check_limits(self.rules.rules, limits)
+        self.rules.log_start, self.log_start.check_limits = self.log_start, self.rules.check_limits
         self.receipts: Receipts = self.parts[Receipts]
         self.delayed: DelayedBatches = self.parts[DelayedBatches]
         self.purges: Purges = self.parts[Purges]
         self.mqtt: MqttSessions = self.parts[MqttSessions]
         self.mqtt.groups = self.groups
-        self.rule_holds = RuleHolds(lambda: self.rules.rules, self.groups, self.mqtt.outbox, self.log_start)
+        self.rule_holds = RuleHolds(self.rules, self.groups, self.mqtt.outbox, self.log_start)
         self.rules.held_seq = self.rule_holds.held_seq
         self.logs: LogTable = self.parts[LogTable]
         self.logs.log_start, self.mqtt.logs = self.log_start, self.logs

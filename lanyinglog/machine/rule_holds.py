@@ -9,7 +9,7 @@ updated lazily, like that of `Groups.holder`. It is no part of the state: the se
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from heapq import heappop, heappush, heapreplace
 from typing import NamedTuple
 
@@ -19,6 +19,7 @@ from lanyinglog.format.retention_rules import Rules
 from lanyinglog.machine.groups import Group, Groups
 from lanyinglog.machine.mqtt.outbox import Outbox
 from lanyinglog.machine.retention import LogStart
+from lanyinglog.machine.rules import RetentionRules
 from lanyinglog.wire.fields import SEQ_MAX
 
 _Concerned = frozenset[str | None]
@@ -34,7 +35,7 @@ class Hold(NamedTuple):
 
 
 class RuleHolds:
-    def __init__(self, rules: Callable[[], Rules], groups: Groups, outbox: Outbox, log_start: LogStart) -> None:
+    def __init__(self, rules: RetentionRules, groups: Groups, outbox: Outbox, log_start: LogStart) -> None:
         self._rules = rules
         self._groups = groups
         self._outbox = outbox
@@ -52,7 +53,7 @@ class RuleHolds:
 
     def holds(self) -> dict[str, Hold]:
         """The oldest hold on each rule that has one, by the rule's filter."""
-        rules = self._rules()
+        rules = self._rules.rules
         oldest: dict[str, Hold] = {}
         if rules:
             for topics, hold in (*self._of_jobs(rules), *self._of_topics(rules)):

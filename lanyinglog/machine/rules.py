@@ -13,7 +13,7 @@ from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
 from lanyinglog.format.retention_rules import NO_RULES, RULES_MAX, Rule, Rules, contains, overlaps
 from lanyinglog.format.topics import check_filter
-from lanyinglog.machine.retention import Retention, check_changes
+from lanyinglog.machine.retention import LogStart, Retention, check_changes
 from lanyinglog.machine.state_part import ApplyContext, OneRow
 from lanyinglog.wire.fields import SEQ_MAX
 
@@ -78,10 +78,14 @@ def check_limits(rules: Rules, limits: Retention) -> None:
 class RetentionRules(OneRow):
     def __init__(self) -> None:
         self.rules = NO_RULES
-        self.limits: Callable[[], Retention] = Retention
-        """The log's own limits."""
+        self.log_start = LogStart()
+        """The part with the log's own limits."""
         self.held_seq: Callable[[str], int] = lambda topics: SEQ_MAX
         """The seq from which the messages of the rule with this filter are held."""
+
+    def check_limits(self, limits: Retention) -> None:
+        """Raises `BadRequest` if the log can't have these ``limits`` beside its rules."""
+        check_limits(self.rules, limits)
 
     def change(self, body: bytes, at: ApplyContext) -> None:
         """Applies a `RuleChange`. Repeating it changes nothing."""
@@ -91,7 +95,7 @@ class RetentionRules(OneRow):
             # A removed rule has the age of another, which may be the one that changes.
             others = Rules(rule._replace(revision=at.entry) if rule.is_removed else rule for rule in self.rules)
             rules = others.with_rule(changed)
-            check_limits(rules, self.limits())
+            check_limits(rules, self.log_start.retention)
             self.rules, self.changed = rules, True
 
     def _changed_rule(self, change: RuleChange, revision: int) -> Rule | None:
