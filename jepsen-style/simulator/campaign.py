@@ -30,6 +30,7 @@ from simulator.defects import (  # noqa: F401  # they register themselves
     reads,
     repair,
     retention,
+    rules,
     tables,
     topic_index,
     wal,

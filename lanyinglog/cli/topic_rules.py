@@ -13,7 +13,7 @@ from lanyinglog.cli.terminal.units import shown_age, spelt_age
 from lanyinglog.diagnostics.holds import advice_for_hold, hold_of_rule, why_held
 from lanyinglog.diagnostics.reports import LogReport, RuleRow
 from lanyinglog.errors import ConfigError, LanyingError
-from lanyinglog.format.retention_rules import ALL_TOPICS, Rule, Rules
+from lanyinglog.format.retention_rules import ALL_TOPICS, Rules, TopicRule
 from lanyinglog.text import values
 
 _COLUMNS = ("topics", "max_age", "first_seq", "held_by")
@@ -47,10 +47,10 @@ def confirm_rule(parts: Sequence[Client], change: Mapping[str, Any]) -> None:
 
 def _shorter_age(part: Client, change: Mapping[str, Any]) -> int | None:
     """The age that ``change`` gives its topics, if that is shorter than their present one."""
-    rules = Rules(Rule(row["topics"], row["max_age_s"]) for row in part.log_info().get("rules", ()))
+    rules = Rules(TopicRule(row["topics"], row["max_age_s"]) for row in part.log_info().get("rules", ()))
     topics = change["topics"]
     before = rules.deciding(topics)
-    after = rules.around(topics) if change.get("remove") else Rule(topics, change["age_s"])
+    after = rules.around(topics) if change.get("remove") else TopicRule(topics, change["age_s"])
     if after is None or after.age_s is None:
         return None
     if before is not None and after.age_s >= (before.age_s or math.inf):

@@ -29,7 +29,7 @@ ANY_EXPIRY = (1 << 63) - 1
 _CACHED_MAX = 4_096
 
 
-class Rule(NamedTuple):
+class TopicRule(NamedTuple):
     """The messages of ``topics`` expire after ``age_s``, or with None only by the log's own limits."""
 
     topics: str
@@ -77,14 +77,14 @@ def overlaps(rule: str, pattern: str) -> bool:
 class Rules:
     """A log's rules. Immutable, so that threads can read it, and a change shows as another object."""
 
-    def __init__(self, rules: Iterable[Rule] = ()) -> None:
+    def __init__(self, rules: Iterable[TopicRule] = ()) -> None:
         self._by_topics = {rule.topics: rule for rule in sorted(rules)}
         self.highest = max((rule.watermark for rule in self), default=0)
         """No message after this seq has expired."""
         self.filters = tuple(self._by_topics)
         self._layout = _layout_of(self.filters)
 
-    def __reduce__(self) -> tuple[type[Rules], tuple[list[Rule]]]:
+    def __reduce__(self) -> tuple[type[Rules], tuple[list[TopicRule]]]:
         """Copies only the rules. The layout's caches are shared, and can't be pickled."""
         return Rules, (list(self),)
 
@@ -94,30 +94,30 @@ class Rules:
     def __len__(self) -> int:
         return len(self._by_topics)
 
-    def __iter__(self) -> Iterator[Rule]:
+    def __iter__(self) -> Iterator[TopicRule]:
         return iter(self._by_topics.values())
 
-    def get(self, topics: str) -> Rule | None:
+    def get(self, topics: str) -> TopicRule | None:
         """The rule with exactly this filter."""
         return self._by_topics.get(topics)
 
-    def with_rule(self, rule: Rule) -> Rules:
+    def with_rule(self, rule: TopicRule) -> Rules:
         return Rules({**self._by_topics, rule.topics: rule}.values())
 
     def without(self, topics: str) -> Rules:
         return Rules(rule for rule in self if rule.topics != topics)
 
-    def deciding(self, pattern: str) -> Rule | None:
+    def deciding(self, pattern: str) -> TopicRule | None:
         """The narrowest rule that contains the topic or filter ``pattern``."""
         topics = self._layout.narrowest(pattern)
         return None if topics is None else self._by_topics[topics]
 
-    def around(self, topics: str) -> Rule | None:
+    def around(self, topics: str) -> TopicRule | None:
         """The narrowest other rule that contains the rule ``topics``."""
         outer = self._layout.around(topics)
         return None if outer is None else self._by_topics[outer]
 
-    def age_of(self, rule: Rule) -> int | None:
+    def age_of(self, rule: TopicRule) -> int | None:
         """The age that is in effect for ``rule``."""
         if not rule.is_removed:
             return rule.age_s

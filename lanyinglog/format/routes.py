@@ -188,6 +188,14 @@ class Routes:
         if not _is_covered(asked, [pattern for pattern, _ in met]):
             yield MAIN
 
+    def check_rule(self, log: str, topics: str) -> None:
+        """Raises `BadRequest` if a retention rule for ``topics`` could expire nothing in ``log``, or in its parts."""
+        if topics == ">":
+            return
+        owners = {name.partition(".")[0] for name in self.logs_of([topics])}
+        if log.partition(".")[0] not in owners:
+            raise BadRequest(f"the topics {topics} belong to the log {in_words(sorted(owners))}: set their rule there")
+
     def log_of_group(self, group: str, filters: Sequence[str]) -> str:
         """The one log of a consumer group with ``filters``. Raises `AmbiguousLog` with the names if they span logs.
 

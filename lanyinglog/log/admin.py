@@ -16,7 +16,7 @@ import trio
 from lanyinglog.errors import BadRequest, Busy, ConfigError, CorruptEntry, HandoverFailed, NotLeader, StoreError
 from lanyinglog.format.comparison import RangeChecksum
 from lanyinglog.format.results import Stored
-from lanyinglog.format.retention_rules import Rule
+from lanyinglog.format.retention_rules import TopicRule
 from lanyinglog.format.topics import check_filter
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.checksums import range_checksum
@@ -93,7 +93,7 @@ class LogAdmin:
             "level": core.applier.machine.level,
         }
 
-    def _describe_rule(self, rule: Rule) -> dict[str, Any]:
+    def _describe_rule(self, rule: TopicRule) -> dict[str, Any]:
         hold = self._driver.held_rules.get(rule.topics)
         return {
             "topics": rule.topics,
@@ -133,6 +133,8 @@ class LogAdmin:
     async def rule_set(self, topics: str, age_s: int | None = None, remove: bool | None = None) -> dict[str, Any]:
         """Sets or removes the retention rule for ``topics``."""
         body = RuleChange(topics, age_s, bool(remove)).encode()
+        if not remove:
+            self._reader.routes.check_rule(self._reader.name, topics)
         await self._committed(self._driver.core.command(KIND_RULE, body, trio.current_time()))
         return await self.log_info()
 

@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from lanyinglog.errors import LanyingError
-from lanyinglog.format.retention_rules import Rule, Rules
+from lanyinglog.format.retention_rules import Rules, TopicRule
 from lanyinglog.log import trimmer
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.hold_report import HoldReport
@@ -131,7 +131,7 @@ class Watermarks:
             await self._proposer.commit(KIND_WATERMARK, Watermark(topics, rule.revision, seq).encode())
         progress.due_at = now + min(INTERVAL_S_MAX, age_s / 10)
 
-    def _progress_of(self, rule: Rule) -> _RuleProgress:
+    def _progress_of(self, rule: TopicRule) -> _RuleProgress:
         progress = self._progress.get(rule.topics)
         if progress is None or progress.revision != rule.revision:
             progress = self._progress[rule.topics] = _RuleProgress(rule.revision)
@@ -158,7 +158,7 @@ class Watermarks:
         by_arrivals = applier.trimmer.arrivals.last_seq_before(clock.now - age_s)
         return min(max(by_timestamps, by_arrivals), self._reader.last_seq)
 
-    async def _wanted_watermark(self, rules: Rules, rule: Rule, progress: _RuleProgress, old_seq: int) -> int:
+    async def _wanted_watermark(self, rules: Rules, rule: TopicRule, progress: _RuleProgress, old_seq: int) -> int:
         """The watermark that ``rule`` would get if nothing held it, or 0. Messages up to ``old_seq`` are old enough."""
         if old_seq < progress.searched_seq:  # the clock was set back
             progress.searched_seq = progress.aged_seq = 0
@@ -191,7 +191,7 @@ class Watermarks:
             report.held_rules[topics] = hold
 
 
-def _watermarks_to_meet(rules: Rules, rule: Rule) -> list[int]:
+def _watermarks_to_meet(rules: Rules, rule: TopicRule) -> list[int]:
     """The watermarks of the removed rules just inside ``rule``, and if it is removed itself, of the rule around it."""
     others = [inner for inner in rules if inner.is_removed and rules.around(inner.topics) == rule]
     outer = rules.around(rule.topics) if rule.is_removed else None

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
-from lanyinglog.format.retention_rules import NO_RULES, RULES_MAX, Rule, Rules, contains, overlaps
+from lanyinglog.format.retention_rules import NO_RULES, RULES_MAX, Rules, TopicRule, contains, overlaps
 from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.retention import LogStart, Retention, check_changes
 from lanyinglog.machine.state_part import ApplyContext, OneRow
@@ -98,7 +98,7 @@ class RetentionRules(OneRow):
             check_limits(rules, self.log_start.retention)
             self.rules, self.changed = rules, True
 
-    def _changed_rule(self, change: RuleChange, revision: int) -> Rule | None:
+    def _changed_rule(self, change: RuleChange, revision: int) -> TopicRule | None:
         known = self.rules.get(change.topics)
         if known is not None:
             if (known.age_s, known.is_removed) == (change.age_s, change.remove):
@@ -109,9 +109,9 @@ class RetentionRules(OneRow):
         self._check_new(change.topics)
         outer = self.rules.around(change.topics)
         if outer is None:
-            return Rule(change.topics, change.age_s, revision=revision)
+            return TopicRule(change.topics, change.age_s, revision=revision)
         # What has expired under the outer rule must not come back.
-        return Rule(change.topics, change.age_s, outer.watermark, revision, moved_at=outer.moved_at)
+        return TopicRule(change.topics, change.age_s, outer.watermark, revision, moved_at=outer.moved_at)
 
     def _check_new(self, topics: str) -> None:
         if len(self.rules) >= RULES_MAX:
@@ -156,4 +156,4 @@ class RetentionRules(OneRow):
         return codec.pack([list(rule) for rule in self.rules])
 
     def decode(self, row: bytes) -> None:
-        self.rules = Rules(Rule(*fields) for fields in codec.unpack(row))
+        self.rules = Rules(TopicRule(*fields) for fields in codec.unpack(row))

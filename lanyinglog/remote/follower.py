@@ -21,7 +21,7 @@ from lanyinglog.format.groups import GroupSettings
 from lanyinglog.format.levels import LEVEL_FLOOR
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.ranges import RangeSet
-from lanyinglog.format.retention_rules import Rule, Rules
+from lanyinglog.format.retention_rules import Rules, TopicRule
 from lanyinglog.format.routes import MAIN, NO_ROUTES, Routes
 from lanyinglog.log.cluster_clock import WallTime
 from lanyinglog.log.status import ClusterView
@@ -88,7 +88,7 @@ class _Tables:
                 if row is None:
                     rules.pop(topics, None)
                 else:
-                    rules[topics] = Rule(topics, *codec.unpack(row))
+                    rules[topics] = TopicRule(topics, *codec.unpack(row))
             self.purged = self.purged.with_rules(Rules(rules.values()))
 
     def adopt(self, table: str, other: _Tables) -> None:

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lanyinglog.errors import Trimmed
-from lanyinglog.format.retention_rules import ANY_EXPIRY, Rule, Rules, contains, overlaps
+from lanyinglog.format.retention_rules import ANY_EXPIRY, Rules, TopicRule, contains, overlaps
 from lanyinglog.format.topics import matcher
 
 FIRST_TOKENS = ["a", "b", "$push", "_reply"]
@@ -23,7 +23,9 @@ FILTERS = st.builds(
     st.lists(st.sampled_from("ab*"), max_size=2),
     st.sampled_from([(), (">",)]),
 ) | st.just(">")
-SHOP = Rules([Rule(">", 60, 30), Rule("orders.>", None), Rule("chat.>", 10, 50), Rule("chat.help.>", 20, 40)])
+SHOP = Rules(
+    [TopicRule(">", 60, 30), TopicRule("orders.>", None), TopicRule("chat.>", 10, 50), TopicRule("chat.help.>", 20, 40)]
+)
 
 
 def read_with(pattern):
@@ -48,7 +50,7 @@ def test_the_watermark_of_each_topic_of_a_reader_is_between_its_floor_and_its_ce
     for topics, watermark in wanted:
         others = [rule.topics for rule in rules if overlaps(rule.topics, topics)]
         if all(contains(other, topics) or contains(topics, other) for other in others):
-            rules = rules.with_rule(Rule(topics, 1, watermark))
+            rules = rules.with_rule(TopicRule(topics, 1, watermark))
     floor, ceiling = rules.expiry(filters)
     assert all(floor <= rules.watermark_of(topic) <= ceiling for topic in filter(matcher(filters), TOPICS))
 

@@ -36,6 +36,7 @@ from lanyinglog.machine.delayed import KEY, encode_delay
 from lanyinglog.machine.feature_level import FeatureLevel, encode_level
 from lanyinglog.machine.groups import Settlement, encode_change, encode_settlements
 from lanyinglog.machine.members import Members
+from lanyinglog.machine.parts import PARTS
 from lanyinglog.machine.purge import REMEMBERED, Purge
 from lanyinglog.machine.retention import TrimPoint, encode_settings, encode_trim
 from lanyinglog.machine.state_machine import Applied, StateMachine
@@ -262,3 +263,8 @@ def test_a_restart_does_not_change_which_producer_is_forgotten(
 
 TestCheckpointMachine = CheckpointMachine.TestCase
 TestCheckpointMachine.settings = settings(max_examples=30, stateful_step_count=25, deadline=None)
+
+
+def test_each_part_of_the_state_has_a_prefix_of_its_own() -> None:
+    prefixes = [prefix for prefix, _, _ in PARTS]
+    assert len(set(prefixes)) == len(prefixes)

@@ -14,7 +14,7 @@ from lanyinglog.errors import NoLeader, Trimmed, UnsupportedVersion
 from lanyinglog.format.history import PageEnd
 from lanyinglog.format.levels import RULES_SINCE
 from lanyinglog.format.lineage import Era
-from lanyinglog.format.retention_rules import ANY_EXPIRY, Rule, Rules
+from lanyinglog.format.retention_rules import ANY_EXPIRY, Rules, TopicRule
 from lanyinglog.log.page import BackwardPage
 from lanyinglog.remote.feed_encoder import _RuleSender
 from lanyinglog.remote.follower import FeedFollower
@@ -128,7 +128,7 @@ async def test_a_feed_skips_to_the_end_when_a_watermark_passes_it(autojump_clock
 
 async def test_the_rules_of_another_history_are_dropped():
     follower = FeedFollower("main")
-    follower.tables.purged = follower.tables.purged.with_rules(Rules([Rule("tick", 60, 5)]))
+    follower.tables.purged = follower.tables.purged.with_rules(Rules([TopicRule("tick", 60, 5)]))
     follower.follow(0)
     for table in (ACCESS, PURGES, GROUPS):
         follower.receive(FeedRows(table, True, []), 0)

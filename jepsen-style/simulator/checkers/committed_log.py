@@ -103,6 +103,8 @@ class CommittedLog:
         self._batch_of: dict[bytes, tuple[SentBatch, int]] = {}  # payload -> batch and offset in it
         self._newest: dict[str, int] = {}  # client -> ordinal of its newest visible batch
         self._purges: list[tuple[int, str, int]] = []  # entry index, filter, and the last seq before it
+        self.expired_by: dict[int, int] = {}
+        """For each seq that a rule has expired, the index of that entry (`checkers.rules`)."""
         self._state_checksums = StateChecksumAudit()
         self.acknowledged = 0
         self.abandoned_logs: list[list[Message]] = []
@@ -187,7 +189,9 @@ class CommittedLog:
                     self._purges.append((index, Purge.decode(body).filter, result.first_seq - 1))
 
     def is_purged(self, topic: str, seq: int, *, applied: int = SEQ_MAX) -> bool:
-        """Whether a purge in the entries up to ``applied`` hides message ``seq``, which is of ``topic``."""
+        """Whether a purge or a rule in the entries up to ``applied`` hides message ``seq``, which is of ``topic``."""
+        if seq in self.expired_by and self.expired_by[seq] <= applied:
+            return True
         return any(
             seq <= last_seq and index <= applied and matcher((pattern,))(topic)
             for index, pattern, last_seq in self._purges

@@ -35,7 +35,7 @@ class RuleChecker:
         self._committed_log = committed_log
         self._machine = StateMachine()
         self._rules = self._machine.rules.rules
-        self._expired: set[int] = set()
+        self._expired = committed_log.expired_by
 
     def applied(self, index: int, command: bytes) -> None:
         machine = self._machine
@@ -59,7 +59,7 @@ class RuleChecker:
             return
         if not is_hidden:
             return
-        self._expired.add(message.seq)
+        self._expired[message.seq] = self._machine.applied
         self._env.count("message expired")
         age_s = (self._env.wall_ns() - message.timestamp) / 1e9
         if _is_kept(message.topic):

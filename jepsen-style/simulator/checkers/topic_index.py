@@ -202,7 +202,7 @@ class _Audit:
     def _check_last(self, source: Any, filters: Sequence[str], first_seq: int, last_seq: int) -> None:
         messages = self._rng.choice((1, 4, 20))
         count = BackwardCount(end=last_seq, left=messages, filters=filters, purged=self._purged)
-        while count.left and count.end >= first_seq:
+        while not count.is_done and count.end >= first_seq:
             end = count.end
             source.count_back(count)
             if count.end >= end:

@@ -89,7 +89,7 @@ def set_limits(
         raise ConfigError(f"NAME is {name}, but --log is {log}: give one of them")
     if name is not None:
         log = name
-    changes = limits_in(limits)
+    changes: dict[str, Any] = limits_in(limits)
     if topics is not None:
         _set_rule(rule_change(check_filter(topics), changes, remove=remove_rule), log, connect, form, yes=yes)
         return
@@ -109,6 +109,8 @@ def set_limits(
 def _set_rule(change: Mapping[str, Any], log: str | None, connect: Connect, form: str, *, yes: bool) -> None:
     with connect() as client:
         parts = [client.log(part) for part in names_of(client, log)]
+        if not change.get("remove"):
+            Routes(client.logs()).check_rule(log or MAIN, change["topics"])
         if not yes:
             confirm_rule(parts, change)
         for part in parts:
