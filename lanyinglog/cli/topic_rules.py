@@ -38,9 +38,9 @@ def confirm_rule(parts: Sequence[Client], change: Mapping[str, Any]) -> None:
             age_s = _shorter_age(part, change)
             if age_s is None or not _has_older(part, topics, age_s):
                 continue
-            question = f"Permanently remove the messages of {topics} that are older than {spelt_age(age_s)}"
+            question = f"Permanently hide the messages of {topics} that are older than {spelt_age(age_s)}"
         except LanyingError:  # the permission to set a rule does not include that to read its topics
-            question = f"Permanently remove any messages of {topics} that are beyond their new age"
+            question = f"Permanently hide any messages of {topics} that are beyond their new age"
         output.confirm(f"{question}? Topics with a narrower rule keep theirs.")
         return
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 from support.browser import Browser
 from support.cli_process import RUN_S_MAX, Cluster, run
@@ -49,9 +51,9 @@ def test_orders_outlive_their_chat_also_after_a_restart_and_without_the_rule(clu
         batch.add("chat.anna", "hello")
         batch.add("orders.anna", "tea")
     chat, _ = batch.acks
-    until(
-        lambda: log_set("--topics=chat.>", "--max-age=1s").code == 2 or log_set("--topics=chat.>", "--remove-rule").code
-    )
+    until(lambda: time.time_ns() > chat.timestamp + 2 * 10**9)
+    unconfirmed = log_set("--topics=chat.>", "--max-age=1s")
+    assert (unconfirmed.code, "Permanently hide the messages of chat.>" in unconfirmed.err) == (2, True)
     assert rule(client, "chat.>") is None
     assert log_set("--topics=chat.>", "--max-age=1s", "--yes").code == 0
     until(lambda: rule(client, "chat.>")["first_seq"] > chat.seq)
