@@ -218,7 +218,7 @@ def test_what_ends_the_input_leaves_nothing_stored_that_is_not_told(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    def torn(*_: object) -> Iterator[tuple[list[bytes], int]]:
+    def torn(*_: object, **__: object) -> Iterator[tuple[list[bytes], int]]:
         yield from [(BLOCK, 0)] * BLOCKS
         end()
 

@@ -46,7 +46,7 @@ def log() -> None:
 @log_option("The log to show, or all its parts.  [main]")
 @with_connect()
 def info(connect: Connect, form: str, log: str | None) -> None:
-    """Show retention limits and rules, and current usage, as seen by the leader."""
+    """Show retention limits, rules and usage, as seen by the leader."""
     with connect() as client:
         for name in names_of(client, log):
             _print(client.log(name).log_info(), form)
