@@ -338,9 +338,7 @@ class Trimmed(_Definite, LanyingError):
     """
 
     code = "trimmed"
-    advice = (
-        "resume at the hint, or without one in place with skip_expired; raise retention (log set) or consume faster"
-    )
+    advice = "resume with the messages that remain; raise retention (log set) or consume faster"
 
 
 class Rewound(_Definite, LanyingError):

@@ -24,8 +24,8 @@ from lanyinglog.format.topics import covers, is_named_only
 RULES_MAX = 256
 ALL_TOPICS = ">"
 """As a rule, it matches reserved topics and replies too. No other filter that begins with a wildcard does."""
-ANY_EXPIRY = (1 << 63) - 1
-"""As ``accepted``: the reader takes the messages that remain, whatever has expired."""
+ANY_EXPIRY = (1 << 53) - 1
+"""As ``accepted``: the reader takes the messages that remain, whatever has expired. JavaScript can send this number."""
 _CACHED_MAX = 4_096
 
 
@@ -144,23 +144,22 @@ class Rules:
         return Expiry(min(marks), max(marks))
 
     def check_read(self, filters: Sequence[str], *, after: int, accepted: int) -> None:
-        """Raises `Trimmed` if a message of ``filters`` after the seq ``after`` may have expired, and the reader has
-        not ``accepted`` that: it tolerates expiry up to that seq.
+        """Raises `Trimmed` if a message of ``filters`` after the seq ``after`` may have expired.
 
-        The error has a hint only if the reader can jump there without missing a message that remains.
+        Below the floor, the error has a hint, at which the reader can go on without missing a message that remains.
+        From the floor on it has none, and is not raised if the reader has ``accepted`` expiry up to its ceiling.
         """
-        if max(after, accepted) >= self.highest:
+        if after >= self.highest or accepted >= ANY_EXPIRY:
             return
         floor, ceiling = self.expiry(filters)
-        if max(after, accepted) >= ceiling:
-            return
         if after < floor:
             message = f"message {after + 1} is no longer retained: these topics begin at {floor + 1}"
             raise Trimmed(message, hint=str(floor + 1))
-        raise Trimmed(
-            f"messages of some of these topics have expired, up to seq {ceiling}, and others remain: read with"
-            " skip_expired to get those that remain"
-        )
+        if max(after, accepted) < ceiling:
+            raise Trimmed(
+                f"messages of some of these topics have expired, up to seq {ceiling}, and others remain: read with"
+                " skip_expired to get those that remain"
+            )
 
 
 class _Layout:

@@ -67,6 +67,6 @@ def check_group_start(reader: LogReader, filters: Sequence[str], start_seq: int)
     if start_seq <= floor:
         error = Trimmed(f"{message}: these topics begin at {floor + 1}", hint=str(floor + 1))
     else:  # a hint would skip the messages that remain
-        error = Trimmed(f"{message}: some of these topics begin at {ceiling + 1}")
+        error = Trimmed(f"{message} in some of these topics: start at first to get those that remain")
     error.advice = "to process the messages that remain, give the position first"
     raise error

@@ -110,6 +110,12 @@ class HoldingGroups:
                 middles[limit] = middle
         return middles
 
+    def _groups_of(self, middles: _Middles) -> list[str]:
+        """The groups that may hold one of the limits and rules in ``middles``."""
+        if None in middles:
+            return list(self._reader.holding_groups)
+        return self._reader.machine.rule_holds.groups_of(middles.keys())
+
     def _middle_of(self, name: str, group: Group, middles: _Middles) -> int:
         """The seq before which a group should settle all, for the limits and rules that it holds."""
         held: set[str | None] = {None}
@@ -131,7 +137,7 @@ class HoldingGroups:
         unread: list[tuple[str, Group]] = []
         flushed: list[ActiveGroup] = []
         of_idle: list[Settlement] = []
-        for name in list(reader.holding_groups):
+        for name in self._groups_of(middles):
             await self._budget.spend(1)
             group = reader.group_table.get(name)
             if group is None:

@@ -8,6 +8,7 @@ from typing import TypeVar
 from msgspec import structs
 
 from lanyinglog.errors import Trimmed
+from lanyinglog.format.retention_rules import ANY_EXPIRY
 from lanyinglog.log.interfaces import ReadableLog
 from lanyinglog.wire.fetch import Fetch
 from lanyinglog.wire.groups import Work
@@ -47,14 +48,14 @@ def with_expiry_accepted(subscribe: Subscribe, reader: ReadableLog) -> Subscribe
 
 def first_wanted(reader: ReadableLog, subscribe: Subscribe) -> int:
     """The seq at which a subscription with a resolved start begins. That is later than it has asked for only if
-    retention has removed all its messages between the two, and it has not accepted that.
+    retention has removed all its messages between the two, and it does not accept any expiry.
     """
     start, filters = subscribe.start, subscribe.filters
     if start.origin is Origin.NEW:
         return reader.last_seq + 1
     if start.origin is Origin.FIRST:
         return oldest_seq(reader, filters)
-    if (subscribe.accepted or 0) >= reader.purged.rules.expiry(filters).ceiling:
+    if (subscribe.accepted or 0) >= ANY_EXPIRY:
         return max(start.value, reader.first_seq)
     return max(start.value, oldest_seq(reader, filters))
 

@@ -9,7 +9,7 @@ updated lazily, like that of `Groups.holder`. It is no part of the state: the se
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from heapq import heappop, heappush, heapreplace
 from typing import NamedTuple
 
@@ -64,6 +64,12 @@ class RuleHolds:
     def rules_of_jobs(self, name: str) -> _Concerned:
         """The rules that the jobs of the group ``name`` hold, as of the last call of `holds`."""
         return self._concerned.get(name, frozenset())
+
+    def groups_of(self, rules: Collection[str | None]) -> list[str]:
+        """The groups that may hold one of the ``rules``, as of the last call of `holds`."""
+        heaps = [heap for concerned, heap in self._heaps.items() if not concerned.isdisjoint(rules)]
+        names = {name for heap in heaps for _, name in heap} | self._groups.with_letters.keys()
+        return sorted(name for name in names if name in self._groups.holding)
 
     def _of_jobs(self, rules: Rules) -> Iterator[tuple[str, Hold]]:
         self._follow_changes(rules)

@@ -119,9 +119,12 @@ class RetentionRules(OneRow):
         for rule in self.rules:
             is_nested = contains(rule.topics, topics) or contains(topics, rule.topics)
             if not is_nested and overlaps(rule.topics, topics):
+                other = f"the rule for {rule.topics}"
+                if rule.is_removed:
+                    other = f"the removed rule for {rule.topics}, which still hides what it has expired,"
                 raise BadRequest(
-                    f"{topics} and the rule for {rule.topics} share some topics, and neither contains the other, so"
-                    " it would be unclear which decides"
+                    f"{topics} and {other} share some topics, and neither contains the other, so it would be unclear"
+                    " which decides"
                 )
 
     def expire(self, body: bytes, at: ApplyContext) -> None:

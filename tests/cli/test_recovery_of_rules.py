@@ -3,10 +3,10 @@
 from contextlib import closing
 
 import pytest
-from cli.test_takeover import port as port
-from cli.test_takeover import write_log
 from session.harness import batch
+from support.cli.stored_logs import write_log
 from support.cli_process import run
+from support.ports import free_port
 
 from lanyinglog.cli.recovery.backup_contents import state_at
 from lanyinglog.format.levels import RULES_SINCE
@@ -48,7 +48,8 @@ def test_a_restore_keeps_the_watermark_whether_or_not_it_lifts_the_age(data, tmp
     assert chat_in(new, "n1", "new") == (age_s, 2)
 
 
-def test_a_takeover_keeps_the_rule_and_its_watermark(data, tmp_path, port):
+def test_a_takeover_keeps_the_rule_and_its_watermark(data, tmp_path):
+    port = free_port()
     file = tmp_path / "node.toml"
     settings = f'node = "n3"\ncluster = "shop"\ndata = "data"\nclient_listen = "127.0.0.1:{port + 2}"\n'
     peers = "".join(f'n{number} = "127.0.0.1:{port + 99 + number}"\n' for number in (1, 2, 3))

@@ -4,10 +4,11 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from session.harness import batch
+from support.cli.stored_logs import TERM, write_log
 from support.cli_process import run
 
 from lanyinglog.cli.commands.doctor import accept_two_sites
@@ -28,21 +29,11 @@ from lanyinglog.machine.members import Members
 from lanyinglog.node.logs.directories import create_log_directory
 from lanyinglog.node.settings import load_node_config
 from lanyinglog.node.survivors import SurvivingCopy, SurvivorSurvey
-from lanyinglog.store.lmdb_store import LmdbStore
-from lanyinglog.store.types import Entry, HardState, Writes, entry_crc
+from lanyinglog.store.types import Entry, entry_crc
 from lanyinglog.wire.audit import Caller
 
 NODES = ("n1", "n2", "n3", "n4")
-TERM = 3
 [OFFSET] = local_port_offsets(1)
-
-
-def write_log(directory, *changes, commit=0):
-    """``commit`` counts from the end."""
-    bodies = [commands.NO_OP, *(commands.encode_entry(at, [change]) for at, change in enumerate(changes, 1))]
-    entries = [Entry(index, TERM, body, entry_crc(index, TERM, body)) for index, body in enumerate(bodies, 1)]
-    with closing(LmdbStore.open(directory, log=directory.name, node="n3", cluster="shop")) as store:
-        store.write(Writes(entries=entries, hard_state=HardState(TERM, None, len(entries) + commit), joined=True))
 
 
 @pytest.fixture

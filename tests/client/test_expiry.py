@@ -91,6 +91,21 @@ def test_a_subscription_from_first_is_told_if_messages_expire_that_came_after_it
         assert seqs_of(client, "shop.*", start=messages.next_seq, skip_expired=True) == [3, 5, 7]
 
 
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_a_subscription_from_first_is_told_if_all_its_topics_expire_beyond_it(cluster, client, reconnects):
+    [node] = cluster.nodes
+    node.damaged = 2
+    with client.subscribe("shop.order") as messages:
+        assert next(messages).seq == 1
+        expire(cluster, "shop.order", 5)
+        if reconnects:
+            cluster.do(cluster.proxies[0].cut)
+        node.damaged = None
+        with pytest.raises(Trimmed) as raised:
+            next(messages)
+        assert raised.value.hint == "6"
+
+
 def test_the_command_advises_no_jump(cluster, client):
     command = "subscribe", "shop.*", "--from", "2", "--until", "last", "--server", cluster.servers[0]
     refused = run(*command, "--format", "json")

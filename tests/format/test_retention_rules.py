@@ -62,7 +62,7 @@ def test_the_narrowest_rule_decides():
 
 @pytest.mark.parametrize(
     ("filters", "after", "accepted"),
-    [(["orders.>"], 0, 0), (["chat.>"], 50, 0), (["chat.help.*"], 40, 0), ([">"], 0, 50), ([">"], 0, ANY_EXPIRY)],
+    [(["orders.>"], 0, 0), (["chat.>"], 50, 0), (["chat.help.*"], 40, 0), ([">"], 0, 50), (["chat.>"], 0, ANY_EXPIRY)],
 )
 def test_a_reader_that_misses_nothing_or_accepts_it_is_not_stopped(filters, after, accepted):
     assert SHOP.check_read(filters, after=after, accepted=accepted) is None
@@ -76,3 +76,9 @@ def test_a_hint_never_jumps_over_messages_that_remain(filters, after, hint):
     with pytest.raises(Trimmed) as raised:
         SHOP.check_read(filters, after=after, accepted=0)
     assert raised.value.hint == hint
+
+
+def test_a_reader_below_its_floor_is_stopped_although_it_has_accepted_that_seq():
+    with pytest.raises(Trimmed) as raised:
+        SHOP.check_read(["chat.>"], after=10, accepted=50)
+    assert raised.value.hint == "41"

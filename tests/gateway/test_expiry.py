@@ -104,6 +104,15 @@ async def test_a_reader_from_first_is_told_if_messages_expire_that_came_after_it
         assert page["lost"]["expired_seq"] == 8 and seqs_of(page) == [3, 5, 7]
 
 
+async def test_a_reader_from_first_is_told_if_all_its_topics_expire_beyond_it():
+    async with running() as cluster:
+        service = fill_shop(cluster, "main")
+        _, page = await cluster.get("messages?filter=shop.*&count=1")
+        service.expire("shop.>", 4)
+        _, page = await cluster.get(f"messages?filter=shop.*&after={page['after']}")
+        assert page["lost"] == {"first_seq": 2, "last_seq": 4}
+
+
 async def test_a_waiting_stream_is_told_of_messages_that_arrive_expired():
     async with running() as cluster, streamed(cluster.address, "?filter=shop.*") as (_, stream):
         await stream.until(lambda text: "id: 0" in text)

@@ -54,6 +54,14 @@ def test_a_hold_follows_each_change_of_its_group_and_of_the_rules():
         assert held_seqs(log) == held, change
 
 
+def test_a_rule_concerns_only_the_groups_of_its_topics():
+    log = with_rules("orders", "ticks")
+    log.give(KIND_GROUP, encode_change("create", "chart", {"filters": ["ticks"]}, 2))
+    holds = log.machine.rule_holds
+    holds.holds()
+    assert [holds.groups_of(rules) for rules in (["orders"], ["ticks"])] == [["g"], ["chart"]]
+
+
 def test_the_outbox_holds_its_rule_until_its_messages_are_forwarded():
     log = with_rules("$mqtt.>")
     log.machine.mqtt.outbox.by_log["a"] = OutboxProgress(last_seq=9, forwarded=4)

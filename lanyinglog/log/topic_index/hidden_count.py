@@ -57,7 +57,7 @@ class HiddenCount:
         first_seq = max(view.first_seq, head.first_seq)
         before = self._counted.get(head)
         messages = None
-        if before is not None and before.first_seq == first_seq and _has_same_filters(before.purged, view.purged):
+        if before is not None and before.first_seq == first_seq and has_same_filters(before.purged, view.purged):
             messages = yield from _count_again(view, before, head.last_seq)
         if messages is None:
             messages = yield from _count_indexed(view, segment)
@@ -65,7 +65,7 @@ class HiddenCount:
         return messages
 
 
-def _has_same_filters(before: Purged, after: Purged) -> bool:
+def has_same_filters(before: Purged, after: Purged) -> bool:
     """Whether the two differ only in the ages and watermarks of their rules."""
     if [rule.topics for rule in before.rules] != [rule.topics for rule in after.rules]:
         return False

@@ -11,7 +11,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from itertools import islice
 
-from lanyinglog.log.topic_index.hidden_count import HiddenCount
+from lanyinglog.format.topics import key_prefixes
+from lanyinglog.log.topic_index.hidden_count import HiddenCount, has_same_filters
 from lanyinglog.log.topic_index.listing import LogView, indexed
 from lanyinglog.log.topic_index.segment import PAGE_ITEMS
 from lanyinglog.log.topic_index.time_slices import Steps
@@ -60,7 +61,7 @@ class LogCounts:
         """Brings the counts up to ``view``. If it raises, it can be called again."""
         before = self._counted
         if before is None or before.first_seq != view.first_seq or before.purged is not view.purged:
-            yield from self._forget_gone(view)
+            yield from self._forget_gone(view, _changed_prefixes(before, view))
             self.purged_messages = yield from self._hidden.update(view)
         if not self.topics.is_exact and self.topics.count < 0.9 * EXACT_MAX:
             self.topics, self._counted, before = TopicSample(), None, None
@@ -74,11 +75,21 @@ class LogCounts:
         # Drop the segments: a reference to one would keep its file open after it is deleted.
         self._counted = replace(view, segments=(), recent={})
 
-    def _forget_gone(self, view: LogView) -> Steps[None]:
+    def _forget_gone(self, view: LogView, prefixes: tuple[str, ...]) -> Steps[None]:
+        """Forgets the topics that begin with one of ``prefixes`` and have no message left."""
         last_seqs = self.topics.last_seqs
-        topics = iter(list(last_seqs))
+        topics = iter([topic for topic in last_seqs if topic.startswith(prefixes)])
         while some := list(islice(topics, PAGE_ITEMS)):
             for topic in some:
                 if last_seqs[topic] < view.visible(topic).start:
                     del last_seqs[topic]
             yield len(some)
+
+
+def _changed_prefixes(before: LogView | None, view: LogView) -> tuple[str, ...]:
+    """The prefixes of the topics that may have lost messages since ``before``."""
+    if before is None or before.first_seq != view.first_seq or not has_same_filters(before.purged, view.purged):
+        return ("",)
+    pairs = zip(before.purged.rules, view.purged.rules, strict=True)
+    moved = [new.topics for old, new in pairs if new.watermark > old.watermark]
+    return tuple(prefix.removesuffix("\0") for prefix in key_prefixes(moved))

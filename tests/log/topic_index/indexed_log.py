@@ -8,6 +8,7 @@ from simulator.memory_store import MemoryStore
 from support.encoded_runs import encode_columns
 
 from lanyinglog.format.batch import decode_run, encode_batch
+from lanyinglog.format.results import TopicStat
 from lanyinglog.format.topics import matcher
 from lanyinglog.log import stored_reads
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder
@@ -22,6 +23,19 @@ from lanyinglog.machine.purge import Purge
 from lanyinglog.machine.rules import RuleChange, Watermark
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.store.types import Entry, HardState, Trim, Writes, entry_crc
+
+TOPICS = ("a", "a.b", "a.b.c", "a.c", "a-b", "ab", "b", "b.c", "busy", "busy", "busy", "é.x", "$dead.g", "$x")
+
+
+def expected_topics(log, filters):
+    matches = matcher([">"], own=True) if filters is None else matcher(filters)
+    stats = {}
+    for one in log.sent:
+        if matches(one.topic) and not one.is_purged:
+            old = stats.get(one.topic, TopicStat(one.topic, 0, 0, 0, 0))
+            size = old.bytes + log.run_bytes.get(one.seq, 0)
+            stats[one.topic] = TopicStat(one.topic, old.messages + 1, size, one.seq, one.timestamp)
+    return [stats[topic] for topic in sorted(stats)]
 
 
 def shrink(monkeypatch):

@@ -5,8 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from log.topic_index.indexed_log import IndexedLog, finish, shrink
-from log.topic_index.test_model import TOPICS, expected_topics
+from log.topic_index.indexed_log import TOPICS, IndexedLog, expected_topics, finish, shrink
 
 from lanyinglog.log.topic_index import hidden_count
 from lanyinglog.log.topic_index.topic_count import LogCounts

@@ -5,26 +5,12 @@ from __future__ import annotations
 import random
 
 import pytest
-from log.topic_index.indexed_log import IndexedLog, finish, shrink
+from log.topic_index.indexed_log import TOPICS, IndexedLog, expected_topics, finish, shrink
 
-from lanyinglog.format.results import TopicStat
-from lanyinglog.format.topics import matcher
 from lanyinglog.log.topic_index.segment import SegmentDamaged
 from lanyinglog.log.topic_index.topic_count import LogCounts
 
-TOPICS = ("a", "a.b", "a.b.c", "a.c", "a-b", "ab", "b", "b.c", "busy", "busy", "busy", "é.x", "$dead.g", "$x")
 FILTERS = ([">"], ["a"], ["a.*"], ["a.>"], ["*.c"], ["busy"], ["b", "a.b", "a.>"], ["é.>"], ["$dead.>"], ["none"])
-
-
-def expected_topics(log, filters):
-    matches = matcher([">"], own=True) if filters is None else matcher(filters)
-    stats = {}
-    for one in log.sent:
-        if matches(one.topic) and not one.is_purged:
-            old = stats.get(one.topic, TopicStat(one.topic, 0, 0, 0, 0))
-            size = old.bytes + log.run_bytes.get(one.seq, 0)
-            stats[one.topic] = TopicStat(one.topic, old.messages + 1, size, one.seq, one.timestamp)
-    return [stats[topic] for topic in sorted(stats)]
 
 
 def despite_damage(query):
