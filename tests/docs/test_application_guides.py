@@ -168,6 +168,7 @@ def test_a_page_sees_who_is_here_and_who_is_typing(guide: Guide) -> None:
     page = open_page(guide, f"{origin}/#{token_of(guide, 'chat', 'anna')}")
     page.wait("document.querySelector('#list')?.textContent.includes('anna is here')")
     guide.start(guide.take("curl -N")).wait_for('"joined": ["anna"]')
+    assert json.loads(guide.run('"others"').out) == {"users": ["anna"], "others": 0}
     page.wait("input.oninput(), document.title === 'anna'")
 
 
