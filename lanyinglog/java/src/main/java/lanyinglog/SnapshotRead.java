@@ -30,13 +30,13 @@ final class SnapshotRead {
     SnapshotRead(Transport transport, String target, @Nullable String after, int limit, long deadlineMs) {
         this.transport = transport;
         this.target = target;
-        this.after = after;
+        this.after = "".equals(after) ? null : after;
         this.limit = limit;
         this.deadlineMs = deadlineMs;
     }
 
     List<Row> rows() {
-        if (after == null || after.isEmpty()) {
+        if (after == null) {
             return watch(null, this::readRows);
         }
         // A watch resumes after a key, but that takes a position with the log's era, which only a watch names.
