@@ -337,7 +337,6 @@ Order = types.SimpleNamespace(objects=types.SimpleNamespace(create=lambda item: 
 
 def test_django_needs_atomic_as_the_guide_shows(shop: Shop) -> None:
     """It runs in a process of its own, because Django's settings are global."""
-    pytest.importorskip("django")
     view = re.findall(r"```python\n(.*?)```", PAGE, re.S)[1]
     subprocess.run([sys.executable, "-c", DJANGO_SETUP + view, shop.engine.url.database], check=True)
     assert [json.loads(payload) for (payload,) in shop.execute("SELECT payload FROM lanyinglog_outbox")] == [{"id": 42}]

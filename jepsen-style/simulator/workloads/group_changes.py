@@ -9,7 +9,7 @@ import trio
 
 import lanyinglog
 from lanyinglog.client.consumer.worker import Jobs
-from lanyinglog.errors import StorageFull, UnknownGroup
+from lanyinglog.errors import StorageFull, Trimmed, UnknownGroup
 from lanyinglog.format.groups import Mode
 from simulator.checkers.consumer_groups import DELAYED_TOPIC, FILTERS, RESULTS
 from simulator.checkers.group_changes import NAME, GroupChangeChecker
@@ -75,7 +75,12 @@ class GroupOperator(_Checked):
         rng = self.rng
         if rng.random() < 0.5:
             to: str | int = rng.choice(("first", "first", "new", -3, rng.randint(1, self._checker.last_seq + 1)))
-            await client.seek_group(NAME, to)
+            try:
+                await client.seek_group(NAME, to)
+            except Trimmed as error:
+                if isinstance(to, str) or not 0 < to < int(error.hint or 0):  # only a seq may have been removed
+                    raise
+                return
             self.env.count("group moved")
             return
         await client.set_group(
