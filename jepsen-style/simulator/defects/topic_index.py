@@ -119,7 +119,7 @@ def listings_skip_gaps() -> Sequence[Change]:
 
 @defect("topics are still counted when their messages are trimmed or purged", caught_by=["index equals scan"])
 def counts_keep_old_topics() -> Sequence[Change]:
-    return [(LogCounts, "_forget_gone", lambda self, view: iter(()))]
+    return [(LogCounts, "_forget_gone", lambda self, view, prefixes: iter(()))]
 
 
 @defect(
