@@ -74,7 +74,7 @@ class Shop(Application):
         """All transfers rely on one read, so two that share an account must not both be stored."""
         try:
             rows = await client.table(TABLE).get_many(ACCOUNTS)
-        except FAILURES:
+        except (Trimmed, *FAILURES):  # retention may remove the changes between two pages
             return
         balances = {key: int(row.value) for key, row in rows.items()}
         seqs = {key: row.seq for key, row in rows.items()}
