@@ -169,7 +169,8 @@ class AdministrationCalls(ABC):
             if remove:
                 raise BadRequest("remove needs the topics of a rule")
             return await self.ask("log_set", **limits)
-        if list(limits) != ([] if remove else ["age_s"]):
+        expected = [] if remove else ["age_s"]
+        if list(limits) != expected:
             raise BadRequest("a rule for topics takes either age_s or remove=True, and no other limit")
         return await self.ask("rule_set", topics=check_filter(topics), remove=remove, **limits)
 
