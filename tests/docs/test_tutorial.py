@@ -149,6 +149,9 @@ def kill_the_leader_in_a_rush(reader: Reader, dev: Terminal, client: lanyinglog.
     assert rush.finish() == comparable(reader.next_block("text"))
     assert client.log_info()["node"] != leader
     dev.type(f"start {leader}")
+    # The next commands know only the first node, and would say that they wait for it.
+    with lanyinglog.sync.connect(f"127.0.0.1:{reader.port}", timeout=WAIT_S_MAX) as first_node:
+        first_node.log_info()
 
 
 def order(page: Browser, drink: str, *, listed: str) -> None:
