@@ -14,6 +14,7 @@ from lanyinglog.archive.catalog import Folder
 from lanyinglog.archive.layout import AHEAD_NS, Base, NotRestorable, read_object
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.routes import MAIN, Routes
+from lanyinglog.log.cleaner import drop_trimmed
 from lanyinglog.log.trimmer import Trimmer
 from lanyinglog.machine.commands import parse_entry
 from lanyinglog.machine.state_machine import StateMachine
@@ -243,7 +244,8 @@ class GrowingCopy:
             hard = HardState(before.term, before.vote, applied)
         store.write(Writes(entries=self.pending, hard_state=hard, checkpoint=self.machine.take_checkpoint()))
         self.pending, self._pending_bytes = [], 0
-        self._trimmer.checkpointed(applied, self.machine.log_start.first_index)
+        self._trimmer.checkpointed(applied, self.machine.retained)
         goal = self._trimmer.goal(last_index=applied, held=None)
         while (trim := self._trimmer.step(goal, bytes_added=CHECKPOINT_BYTES)) is not None:
             store.write(Writes(trim=trim))
+        drop_trimmed(store, self.machine.retained)

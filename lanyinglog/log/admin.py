@@ -25,7 +25,8 @@ from lanyinglog.log.reader import LogReader
 from lanyinglog.log.scrub import Scrub
 from lanyinglog.log.state_checksum import StateChecksums
 from lanyinglog.log.topic_index.index import TopicIndex
-from lanyinglog.machine.commands import KIND_RULE
+from lanyinglog.machine.commands import KIND_COMPACT, KIND_RULE
+from lanyinglog.machine.compaction import Compact
 from lanyinglog.machine.purge import Purge
 from lanyinglog.machine.rules import RuleChange
 from lanyinglog.net.address import check_host, parse_address, parse_node_id
@@ -83,7 +84,7 @@ class LogAdmin:
             **tables,
             "expiry_problem": reader.tables.expiry_problem,
             "node": core.replica.node,
-            "problem": core.applier.trimmer.stuck,
+            "problem": self._driver.trim_problem,
             "held_bytes": core.applier.trimmer.held_bytes,
             "held_by": core.applier.machine.holder,
             "held_for": core.applier.machine.held_for,
@@ -137,6 +138,17 @@ class LogAdmin:
             self._reader.routes.check_rule(self._reader.name, topics)
         await self._committed(self._driver.core.command(KIND_RULE, body, trio.current_time()))
         return await self.log_info()
+
+    async def log_compact(self) -> dict[str, Any]:
+        """Asks every node to compact and clean at once all that is hidden. Returns the index of the ``request``."""
+        # After this command, a new leader has applied all purges, and an entry follows the last hidden message.
+        await self._propose_compaction(Compact(1))
+        return {"request": await self._propose_compaction(self._driver.core.compaction.request())}
+
+    async def _propose_compaction(self, compact: Compact) -> int:
+        """Commits ``compact``, and returns the index of its entry."""
+        ticket = self._driver.core.command(KIND_COMPACT, compact.encode(), trio.current_time())
+        return (await self._committed(ticket)).timestamp
 
     async def topic_purge(self, filter: str, number: int) -> None:
         """Hides the messages that match ``filter``. `groups.purge_admin` has the whole operation."""

@@ -7,7 +7,7 @@ Three things proceed independently:
 
 1. `apply` updates the in-memory state and makes the entry visible to readers (`log.tail`).
 2. `checkpoint` adds the changed state to the next write, so that a restart need not replay the whole log.
-3. `trimmer` deletes the oldest entries, a few with every write (`log.trimmer`).
+3. `trimmer` deletes or compacts the oldest entries, a few with every write, and `cleaner` cleans the blocks.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from lanyinglog.log.cleaner import Cleaner
 from lanyinglog.log.tables.applied import AppliedTables
 from lanyinglog.log.tail import Tail
 from lanyinglog.log.trimmer import Trimmer, load_base
 from lanyinglog.machine.state_machine import Applied, StateMachine
 from lanyinglog.raft.journal import Journal
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.store.types import Checkpoint, Entry, Writes
+from lanyinglog.store.types import Checkpoint, Entry, EntryRecord, Writes
 
 CHECKPOINT_ENTRIES = 512
 """Applied entries after which the next write includes a checkpoint. A restart replays about as many."""
@@ -73,6 +74,8 @@ class Applier:
         self.tail = Tail(journal=journal, last_seq=self.machine.last_seq)
         self.tail.stored(self.machine.applied)
         self.trimmer = Trimmer(store=store, machine=self.machine, base=base)
+        self.cleaner = Cleaner(store, self.trimmer.retained)
+        self._store = store
         self.tables = AppliedTables(store, self.machine)
         self.trimmer.table_bytes = self.tables.stored_bytes
         self._checkpoint_entries = checkpoint_entries
@@ -80,7 +83,7 @@ class Applier:
         self._checkpoint_at = now
         self.stored_end_bytes = self.machine.end_bytes
         """`disk_bytes` of all entries up to the last checkpoint, which is as far as a trim can go."""
-        self._checkpoint_first_index = self.machine.log_start.first_index
+        self._checkpoint_retained = self.machine.retained
         self.rows_being_written: Mapping[bytes, bytes | None] = {}
         """The rows of the last checkpoint, until it is on disk."""
         self.observers: list[Callable[[], None]] = []
@@ -95,13 +98,19 @@ class Applier:
             observe()
         return applied
 
+    def record(self, index: int) -> EntryRecord:
+        """The record of an applied entry that the log still has. Raises `CorruptEntry`."""
+        return self.tail.record(index) or self._store.record(index)
+
     def _is_much(self) -> bool:
         """Whether so much has changed since the last checkpoint that the next is due."""
         machine = self.machine
         added = machine.end_bytes - self.stored_end_bytes
         return (
             machine.entries_since_checkpoint >= self._checkpoint_entries
-            or machine.log_start.first_index > self._checkpoint_first_index
+            or machine.log_start.first_index > self._checkpoint_retained.first_index
+            or machine.compaction.first_index > self._checkpoint_retained.compacted_before
+            or machine.compaction.requested_at > self._checkpoint_retained.requested_at
             or machine.rows_since_checkpoint >= CHECKPOINT_ROWS
             or machine.runs_since_checkpoint >= CHECKPOINT_RUNS
             or machine.table_changes.count >= CHECKPOINT_TABLE_ROWS
@@ -125,7 +134,7 @@ class Applier:
         """Takes all changes since the last checkpoint, and returns them. They must be written, and `written` must be
         called then.
         """
-        self._checkpoint_first_index = self.machine.log_start.first_index
+        self._checkpoint_retained = self.machine.retained
         self.stored_end_bytes = self.machine.end_bytes
         self._checkpoint_at = now
         self._has_changed_much = False
@@ -145,6 +154,8 @@ class Applier:
             self.tail.stored(writes.checkpoint.applied)
             self.tables.checkpointed()
             self.trimmer.table_bytes = self.tables.stored_bytes
-            self.trimmer.checkpointed(writes.checkpoint.applied, self._checkpoint_first_index)
+            self.trimmer.checkpointed(writes.checkpoint.applied, self._checkpoint_retained)
+        if not writes.only_grows:
+            self.cleaner.written(writes, self.trimmer.retained)
         if writes.repairs:
             self.trimmer.repaired(repair.entry.index for repair in writes.repairs)

@@ -166,10 +166,9 @@ class DiskReads:
         core = self._driver.core
         if not core.want_repair(damage):
             return False
-        index = int(damage.hint or 0)
         self._driver.wake()
         with trio.move_on_after(REPAIR_S_MAX):
-            while core.replica.repair.is_wanted(index):
+            while core.is_repairing(damage):
                 await self._driver.wait_turn()
             return True
         return False

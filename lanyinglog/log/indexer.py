@@ -9,6 +9,7 @@ import trio
 
 from lanyinglog.errors import StoreError
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.topic_index.hidden_postings import CleaningGoal
 from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.store.stored_log import StoredLog
 
@@ -20,6 +21,8 @@ RETRY_S = 5.0
 """How long it waits after a failed write, and before it tries damaged entries again."""
 CUT_S = 300.0
 """How often the oldest segment is rewritten without the entries that retention has removed."""
+CLEAN_S = 3_600.0
+"""How often segments are rewritten without the runs that were erased, unless a compaction was requested."""
 
 log = structlog.get_logger()
 
@@ -31,14 +34,24 @@ async def keep_indexed(index: TopicIndex, driver: Driver, store: StoredLog) -> N
     limiter = trio.CapacityLimiter(1)
     has_work, has_failed, seen, rebuilt = True, False, None, 0
     retry_at = cut_at = trio.current_time()
+    clean_at = trio.current_time() + CUT_S
     while True:
         await trio.sleep(PAUSE_S if has_work else POLL_S)
         if index.unreadable and trio.current_time() >= retry_at:
             index.unreadable.clear()
-        if trio.current_time() >= cut_at and index.has_trimmed(store.bounds()[0]):
+        if index.damaged_block is not None and trio.current_time() >= retry_at:
+            index.damaged_block, has_work = None, True
+        if trio.current_time() >= cut_at and index.has_trimmed(index.first_index):
             index.wants_cut, has_work, cut_at = True, True, trio.current_time() + CUT_S
-        state = store.bounds()[0], store.applied(), len(index.unreadable)
-        has_work = has_work or state != seen or index.has_damage
+        applier = driver.core.applier
+        is_requested = applier.cleaner.cleaned.requested_at > index.cleaning.requested_at
+        is_due = store.has_blocks() and trio.current_time() >= clean_at
+        if index.cleaning.goal is None and (is_requested or is_due):
+            purged, cleaned = applier.trimmer.retained.purged, applier.cleaner.cleaned
+            index.cleaning.goal = CleaningGoal(purged, cleaned, store.base().last_seq)
+            index.wants_cut, has_work, clean_at = True, True, trio.current_time() + CLEAN_S
+        state = index.first_index, store.applied(), len(index.unreadable)
+        has_work = has_work or state != seen or index.has_damage or index.cleaning.goal is not None
         has_work = has_work and not driver.loop.installing and not driver.core.storage_full
         if not has_work:
             continue
@@ -54,6 +67,9 @@ async def keep_indexed(index: TopicIndex, driver: Driver, store: StoredLog) -> N
         if index.rebuilt > rebuilt:
             log.warning("index_damaged", segments=index.rebuilt - rebuilt)
             rebuilt = index.rebuilt
+        if index.damaged_block is not None and trio.current_time() >= retry_at and not driver.loop.installing:
+            retry_at = trio.current_time() + RETRY_S
+            driver.core.want_repair(index.damaged_block)
         if len(index.unreadable) > state[-1] and not driver.loop.installing:
             retry_at = trio.current_time() + RETRY_S
             for damage in index.unreadable.values():

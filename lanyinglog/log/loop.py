@@ -33,6 +33,7 @@ import msgspec
 from lanyinglog.log.batcher import OnSettled
 from lanyinglog.log.core import LogCore
 from lanyinglog.machine.members import Members
+from lanyinglog.raft.block_copies import BlockEvent
 from lanyinglog.raft.disk_watch import DiskEvent
 from lanyinglog.raft.messages import Append, Outgoing, PeerMessage
 from lanyinglog.raft.repair import RepairEvent
@@ -67,6 +68,7 @@ class Ready(msgspec.Struct, frozen=True):
     """After a leader change, or this node's re-election: the term and the leader, as far as this node knows."""
     repairs: Sequence[tuple[RepairEvent, int, str | None]] = ()
     """Events of damaged entries: what happened, the index, and the peer that supplied the copy."""
+    block_repairs: Sequence[BlockEvent] = ()
     disk: Sequence[DiskEvent] = ()
     """Events of a disk that hangs or is slow."""
     moved: bool = False
@@ -167,6 +169,7 @@ class Loop:
             members=members,
             leader=self._new_leader(),
             repairs=core.replica.repair.take_events(),
+            block_repairs=core.replica.block_repair.take_events(),
             disk=core.replica.disk.take_events(),
             moved=moved,
         )
@@ -227,7 +230,7 @@ class Loop:
             raise ValueError("a write has ended that was not under way")
         self._writes = None
         self._writing = False
-        self._housekeeping = writes.checkpoint is not None or writes.trim is not None
+        self._housekeeping = writes.checkpoint is not None or writes.trim is not None or writes.changes_blocks
         self._note_space(has_space, now)
         self.core.end_write(writes, now)
         self.installing = self.core.replica.installed

@@ -3,6 +3,9 @@
 Every method may wait for the disk (`log.disk_reads`). Each call does a bounded amount of work and leaves no transaction
 open. `CorruptEntry` names a damaged entry, and `KeyError` means that entries were trimmed during the call.
 
+The messages of compacted entries are in blocks (`store.blocks`). An entry may be compacted at any moment, so whatever
+is not found among the entries is looked for there.
+
 The index is only a guide. Each run that it points to is checked against its own CRC32C, its posting and its entry's
 record. A damaged segment is marked, and the read continues from where it was by scanning.
 
@@ -16,16 +19,19 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 
 from lanyinglog.format.batch import is_run_of
 from lanyinglog.format.results import Item
 from lanyinglog.log.page import DENSE_RUNS_MIN, BackwardCount, BackwardPage, PageBuilder
-from lanyinglog.log.topic_index.index import ENTRY_POSTINGS, POSTING_BYTES, TopicIndex, stored_runs
+from lanyinglog.log.topic_index.entry_runs import ENTRY_POSTINGS, POSTING_BYTES, stored_runs
+from lanyinglog.log.topic_index.index import TopicIndex
 from lanyinglog.log.topic_index.search import Search
 from lanyinglog.log.topic_index.segment import IndexSegment, SegmentDamaged, numbers_of, topic_of
 from lanyinglog.machine.state_machine import locate_runs
 from lanyinglog.machine.state_part import RunLocation
+from lanyinglog.store.blocks import Block
 from lanyinglog.store.stored_log import EntryViews, StoredLog
 from lanyinglog.store.types import Entry, EntryRecord
 
@@ -37,6 +43,8 @@ SCAN_WORK = 1_024
 """What a call scans if it has used up its work on a search that is not done."""
 RUN_WORK = 8
 """Reading and checking a run that the index points to counts as this many."""
+BLOCK_WORK = 48
+"""Reading and decompressing a block counts as this many."""
 _SCAN_ENTRIES = 64
 _SCAN_BYTES = 256 << 10
 """A scan takes this much from the store at a time."""
@@ -50,6 +58,8 @@ class _Allowance:
     def __init__(self, work: int, is_late: Callable[[], bool] = lambda: False) -> None:
         self.left = work
         self._is_late = is_late
+        self.block: Block | None = None
+        """The block that the call has read last, in which the next run is often found too."""
 
     def spend(self, work: int) -> bool:
         """Deducts ``work``, and returns whether the call may go on."""
@@ -95,6 +105,7 @@ class History:
                 at += 1
             segment = segments[at] if at < len(segments) else None
             last_index = self._store.applied() if segment is None else segment.head.first_index - 1
+            last_seq = math.inf if segment is None else segment.head.first_seq - 1
             if segment is not None and segment.head.first_seq <= page.through + 1:
                 try:
                     is_searched = _is_selective(page.filters) and not page.scans
@@ -103,13 +114,49 @@ class History:
                 except SegmentDamaged:
                     del segments[at]
                     continue
-                last_index = segment.head.last_index
+                last_index, last_seq = segment.head.last_index, segment.head.last_seq
             if page.through > begin and (allowance.left <= 0 or page.through + 1 >= (in_memory or math.inf)):
                 return
-            first_index = self._store.index_of_seq(page.through + 1)
-            if first_index is None:
+            first_index = self._entry_with(page.through + 1)
+            if first_index is not None:
+                self._scan(first_index, max(first_index, last_index), page, allowance.for_scan())
+            elif not self._scan_blocks(last_seq, page, allowance.for_scan()):
                 return
-            self._scan(first_index, max(first_index, last_index), page, allowance.for_scan())
+
+    def _entry_with(self, seq: int) -> int | None:
+        """The index of the stored entry with the message ``seq``, or None."""
+        if seq <= self._store.base().last_seq:
+            return None
+        return self._store.index_of_seq(seq)
+
+    def _scan_blocks(self, last_seq: float, page: PageBuilder, allowance: _Allowance) -> bool:
+        """Continues ``page`` from blocks, until it has passed ``last_seq``. False if no block has its next message."""
+        scans = page.scans
+        with self._store.blocks() as blocks:
+            if not blocks.state.start.seq <= page.through < blocks.state.base_seq:
+                return False
+            last_seq = min(last_seq, blocks.state.base_seq)
+            while True:
+                block = blocks.readable(page.through + 1)
+                runs = block.locations()
+                wants_more = page.add_block(runs, block.body, block.end.seq)
+                may_go_on = allowance.spend(BLOCK_WORK + len(runs) + len(block.body) // POSTING_BYTES)
+                if not wants_more or not may_go_on or page.through >= last_seq or page.scans != scans:
+                    return True
+
+    def _block_with(self, seq: int) -> Block:
+        with self._store.blocks() as blocks:
+            return blocks.readable(seq)
+
+    def index_of_seq(self, seq: int) -> int | None:
+        """The index that the entry with the message ``seq`` has or had. None if the store lacks the message."""
+        index = self._entry_with(seq)
+        if index is not None:
+            return index
+        with suppress(KeyError):
+            run = self._block_with(seq).run_with(seq)
+            return None if run is None else run.entry
+        return None
 
     def _scan(self, index: int, last_index: int, page: PageBuilder, allowance: _Allowance) -> None:
         scans = page.scans
@@ -147,7 +194,13 @@ class History:
         if (search := self._searched(segment, new, allowance)) is None:
             return False
         for posting in search.postings(start):
-            topic, first_seq, timestamp, count, run = self._checked_run(segment, posting, views)
+            found = self._checked_run(segment, posting, views, allowance)
+            if found is None:
+                page.through = max(page.through, numbers_of(posting)[0])
+                if not allowance.spend(RUN_WORK):
+                    return True
+                continue
+            topic, first_seq, timestamp, count, run = found
             if not page.add([(topic, first_seq, timestamp, count, 0, len(run))], run, first_seq + count - 1):
                 return True  # the page is full
             if not allowance.spend(RUN_WORK + len(run) // POSTING_BYTES):
@@ -156,16 +209,36 @@ class History:
         return True
 
     def _checked_run(
-        self, segment: IndexSegment, posting: bytes, views: EntryViews
-    ) -> tuple[str, int, int, int, bytes]:
-        """The topic of a posting, and the first seq, timestamp, messages and bytes of its run."""
+        self, segment: IndexSegment, posting: bytes, views: EntryViews, allowance: _Allowance
+    ) -> tuple[str, int, int, int, bytes] | None:
+        """The topic of a posting, and the first seq, timestamp, messages and bytes of its run. None if it is erased."""
         last_seq, index, count, start, stop = numbers_of(posting)
-        record, command = views(index)
+        if index < self._store.bounds()[0]:
+            return self._compacted_run(segment, posting, allowance)
+        try:
+            record, command = views(index)
+        except KeyError:
+            return self._compacted_run(segment, posting, allowance)
         topic, first_seq, run = topic_of(posting), last_seq + 1 - count, bytes(command[start:stop])
         if not is_run_of(run, topic, count) or not 0 <= first_seq - record.first_seq <= record.count - count:
             self._store.entry(index)  # raises if the entry is what is damaged
             raise segment.damage(f"a posting does not match entry {index}")
         return topic.decode(), first_seq, record.timestamp + first_seq - record.first_seq, count, run
+
+    def _compacted_run(
+        self, segment: IndexSegment, posting: bytes, allowance: _Allowance
+    ) -> tuple[str, int, int, int, bytes] | None:
+        last_seq, _, count, _, _ = numbers_of(posting)
+        block = allowance.block
+        if block is None or not block.after < last_seq <= block.end.seq:
+            block = allowance.block = self._block_with(last_seq)
+            allowance.spend(BLOCK_WORK)
+        run = block.run_with(last_seq)
+        if run is None:
+            return None
+        if (run.topic.encode(), run.last_seq, run.messages) != (topic_of(posting), last_seq, count):
+            raise segment.damage(f"a posting does not match the block with seq {last_seq}")
+        return run.topic, run.first_seq, run.timestamp, count, run.encoded
 
     def count_back(self, count: BackwardCount, is_late: Callable[[], bool] = lambda: False) -> None:
         """Moves ``count`` further back through the stored messages. Its end must be one of them. Of the entries that
@@ -174,7 +247,7 @@ class History:
         allowance, segments = _Allowance(WORK_MAX, is_late), self._index.segments
         begin = count.end
         while (allowance.left > 0 or count.end == begin) and not count.is_done:
-            if count.end <= self._store.base().last_seq:
+            if count.end <= self._store.start().seq:
                 return
             at = bisect_left(segments, count.end, key=lambda candidate: candidate.head.last_seq)
             first_index = segments[at - 1].head.last_index + 1 if at else 0
@@ -186,13 +259,26 @@ class History:
                     del segments[at]
                     continue
             if allowance.left > 0 or count.end == begin:
-                first_index = max(first_index, self._store.bounds()[0])
-                self._scan_back(first_index, self._index_of(count.end), count, allowance.for_scan())
+                last_index = self._entry_with(count.end)
+                if last_index is None:
+                    self._count_block(count, allowance)
+                else:
+                    self._scan_back(max(first_index, self._store.bounds()[0]), last_index, count, allowance.for_scan())
 
-    def _index_of(self, seq: int) -> int:
-        if (index := self._store.index_of_seq(seq)) is None:
-            raise KeyError(seq)
-        return index
+    def _count_block(self, count: BackwardCount, allowance: _Allowance) -> None:
+        block = self._block_with(count.end)
+        runs = block.locations()
+        count.add(runs, block.after + 1, lambda: block.body)
+        allowance.spend(BLOCK_WORK + len(runs))
+
+    def _end_of_run(self, seq: int) -> int:
+        """A seq at or soon after the end of the run with the message ``seq``."""
+        index = self._entry_with(seq)
+        if index is None:
+            run = self._block_with(seq).run_with(seq)
+            return seq if run is None else run.last_seq
+        record = self._store.record(index)
+        return record.first_seq + record.count - 1
 
     def _count_found(self, segment: IndexSegment, count: BackwardCount, allowance: _Allowance) -> bool:
         """Moves ``count`` back over the runs that a search of ``segment`` has found. False if that search is not done
@@ -200,8 +286,7 @@ class History:
         """
         high = segment.head.last_seq
         if count.end < high:
-            record = self._store.record(self._index_of(count.end))
-            high = record.first_seq + record.count - 1
+            high = self._end_of_run(count.end)
         goal = max(count.after + 1, segment.head.first_seq)
         new = Search(tuple(count.filters), start=count.end, goal=goal, wanted=count.left + 1, high=high)
         if (search := self._searched(segment, new, allowance)) is None:
@@ -221,8 +306,10 @@ class History:
             if not isinstance(count, BackwardPage):
                 count.add_run(topic, first_seq, messages)
             elif count.wants(topic, first_seq, messages):
-                _, _, timestamp, _, run = self._checked_run(segment, posting, views)
-                count.add_item(Item(first_seq, timestamp, messages, memoryview(run)))
+                found = self._checked_run(segment, posting, views, allowance)
+                if found is not None:
+                    _, _, timestamp, _, run = found
+                    count.add_item(Item(first_seq, timestamp, messages, memoryview(run)))
                 work += RUN_WORK + (stop - start) // POSTING_BYTES
             if count.is_done:
                 return
@@ -241,8 +328,13 @@ class History:
         return self._store.entry(index).command
 
     def seq_at_time(self, timestamp: int) -> int | None:
-        """The seq of the first stored message at or after ``timestamp``, or None if all are earlier."""
+        """The seq of the first stored message at or after ``timestamp``, or None if all are earlier. If that
+        message is erased, the result may be too low.
+        """
         index = self._store.index_of_time(timestamp)
+        with self._store.blocks() as blocks:  # afterwards, because entries may have been compacted meanwhile
+            if blocks.state.base_seq and timestamp <= blocks.state.base_timestamp:
+                return blocks.seq_at_time(timestamp)
         return None if index is None else seq_at_time(self._store.record(index), timestamp)
 
 

@@ -40,7 +40,7 @@ def log_view(applier: Applier, store: StoredLog, index: TopicIndex) -> LogView:
     """The log as it is now. A thread may read the result."""
     machine, segments = applier.machine, index.segments
     recent = applier.tail.runs_after(segments[-1].head.last_index if segments else 0)
-    entries = max(machine.log_start.first_index, applier.trimmer.base.applied + 1), machine.applied
+    entries = max(machine.log_start.first_index, store.start().entry + 1), machine.applied
     seqs = applier.trimmer.first_seq, machine.last_seq
     return LogView(store, segments, recent, *entries, *seqs, machine.purges.purged)
 

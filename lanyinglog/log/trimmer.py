@@ -1,4 +1,4 @@
-"""Log compaction for retention: the leader proposes a trim point, and each node deletes up to it incrementally.
+"""Trimming: the leader proposes a trim point, and each node deletes up to it incrementally.
 
 First the leader proposes where the log should begin (`machine.retention`). Once that entry is applied, no node serves
 older messages. Then each node deletes the older entries on its own, oldest first: a bounded number of entries and bytes
@@ -7,6 +7,9 @@ with each write, and with writes of its own if the log is idle.
 To delete an entry, a node applies it to the *base*: the state machine as of just before the log's first entry, stored
 on disk beside the current state. Both changes are one transaction, so base and log are always consistent. That makes
 the base a Raft snapshot for nodes that have nothing (`raft.snapshots`).
+
+Compaction (`machine.compaction`) deletes entries in the same way. The same transaction moves those of their messages
+that can still be read into blocks (`store.blocks`), from which `log.cleaner` removes them later.
 
 Invariants
 
@@ -19,29 +22,38 @@ Invariants
 4. Age is measured by the leader's wall clock, and only after that clock has been steady for as long as the age limit,
    or for an hour. Otherwise a briefly wrong clock could delete messages for good. Messages with future timestamps
    expire when this node has held them for as long as the limit (`log.message_age`).
+5. Compaction leaves out only what a checkpoint on disk hides. So after a restart, the state explains every gap.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
 from lanyinglog.errors import CorruptEntry
+from lanyinglog.log.block_limits import block_trim_point
 from lanyinglog.log.hold_report import HoldReport
 from lanyinglog.log.message_age import Arrivals
+from lanyinglog.log.pace import Pace
 from lanyinglog.machine.audit import AuditTrail
 from lanyinglog.machine.commands import KIND_TRIM, parse_entry
-from lanyinglog.machine.retention import LogExtent, TrimPoint, trim_point
-from lanyinglog.machine.state_machine import StateMachine
+from lanyinglog.machine.compaction import Retained
+from lanyinglog.machine.retention import LogExtent, Retention, TrimPoint, trim_point
+from lanyinglog.machine.state_machine import StateMachine, locate_runs
+from lanyinglog.machine.state_part import RunLocation
+from lanyinglog.store.blocks import FULL_SHARE, RUN_EXTRA_BYTES, CorruptBlock, KeptRun, pack_blocks
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.store.types import Trim
+from lanyinglog.store.types import Boundary, Entry, Splice, Trim, disk_bytes
 from lanyinglog.wire.fields import SEQ_MAX
 
 STEP_ENTRIES_MAX = 64
 STEP_BYTES_MAX = 1 << 20
 """The bytes that one write removes. If it adds more than half of that, it removes twice what it adds, to keep up."""
+COMPACTED_BYTES_MAX = 128 << 10
+"""The same for a step of compaction, which also compresses them."""
 STEP_ROWS_MAX = 1_024
 """A step ends at the entry that brings the changed rows to this limit, which takes about 5 ms. But it always deletes
 twice what the write adds.
@@ -71,14 +83,6 @@ class ClockReading(NamedTuple):
         return self.steady_s >= min(age_s, STEADY_CLOCK_S)
 
 
-def _bytes_between(log: LogExtent, point: TrimPoint | None, wanted: TrimPoint | None) -> int:
-    """How many more bytes of ``log`` a trim to ``wanted`` would free than a trim to ``point``."""
-    if wanted is None:
-        return 0
-    first = log.first_index if point is None else point.first_index
-    return log.record(wanted.first_index).end_bytes - log.record(first).end_bytes
-
-
 def load_base(store: StoredLog) -> StateMachine:
     base = StateMachine()
     base.load(store.bounds()[0] - 1, store.each_row(of_base=True))
@@ -93,7 +97,13 @@ class Trimmer:
         self._machine = machine
         self.base = base or load_base(store)
         self._unspared = 0  # the entries before this index found no room
-        self._goal = machine.log_start.first_index
+        self.retained = machine.retained
+        """What the last checkpoint on disk keeps."""
+        self._goal = self.retained.first_entry
+        self._stored_first_seq = store.start().seq + 1
+        self._pace = Pace()
+        self._paced_bytes = machine.end_bytes  # where the log ended at the last step of compaction
+        self._room_needed = 0
         self._checkpointed = store.applied()
         self._clock_offset_ns: float | None = None
         self._steady_since = 0.0
@@ -116,19 +126,27 @@ class Trimmer:
     @property
     def first_seq(self) -> int:
         """The seq of the oldest message that the log has. After a snapshot it may be later than the last trim says."""
-        return max(self._machine.log_start.first_seq, self.base.last_seq + 1)
+        return max(self._machine.log_start.first_seq, self._stored_first_seq)
+
+    @property
+    def awaits_peer_state(self) -> bool:
+        """Whether the blocks can't be read yet, because they lack messages that later entries hide or trim."""
+        return self._store.peer_applied() > self._machine.applied
 
     @property
     def bytes_kept(self) -> int:
-        """`disk_bytes` of all entries in the log."""
-        return self._machine.end_bytes - self.base.end_bytes
+        """`disk_bytes` of all entries in the log, and the size of its blocks."""
+        return self._machine.end_bytes - self.base.end_bytes + self._store.block_bytes()
 
     # --------------------------------------------------------------------------------------------- the leader's part
-    def proposal(self, now: float, wall_ns: int, *, may_expire: bool = True) -> TrimPoint | None:
+    def proposal(self, now: float, wall_ns: int, *, may_expire: bool = True, by_bytes: bool = True) -> TrimPoint | None:
         """Where the log should begin by its limits. None if nothing would be removed, or if there is an `obstacle`.
-        ``now`` is in monotonic seconds. No limit applies unless data ``may_expire``."""
+        ``now`` is in monotonic seconds. No limit applies unless data ``may_expire``, and that on bytes only
+        ``by_bytes``."""
         machine = self._machine
         retention = machine.log_start.retention
+        if not by_bytes:
+            retention = replace(retention, bytes=None)
         clock = self.clock = ClockReading(now, wall_ns, self._steady_s(now, wall_ns))
         self.held_bytes, self.wanted_seq = 0, None
         if retention.is_unlimited or not may_expire:
@@ -145,20 +163,45 @@ class Trimmer:
             is_only_trims=self._is_only_trims,
         )
         try:
-            point, self.obstacle = trim_point(retention, log, now_ns=wall_ns), None
+            point, self.obstacle = self._point(retention, log, wall_ns), None
             wanted = point
             if log.held_seq <= log.last_seq:
-                wanted = trim_point(retention, replace(log, held_seq=SEQ_MAX), now_ns=wall_ns)
+                wanted = self._point(retention, replace(log, held_seq=SEQ_MAX), wall_ns)
             self.wanted_seq = log.first_seq if wanted is None else wanted.first_seq
             is_overdue = log.held_seq < self._wanted_a_while_ago(now, self.wanted_seq)
             if is_overdue and self.hold_report.is_verified(None, log.held_seq):
-                self.held_bytes = _bytes_between(log, point, wanted)
+                self.held_bytes = self._bytes_between(log, point, wanted)
             if retention.age_s is not None and not clock.is_trusted_for(retention.age_s):
                 # A hold is reported all the same, but nothing is deleted by a clock that may have jumped.
-                point = trim_point(replace(retention, age_s=None), replace(log, aged_seq=0), now_ns=wall_ns)
+                point = self._point(replace(retention, age_s=None), replace(log, aged_seq=0), wall_ns)
         except CorruptEntry as error:
             point, self.obstacle = None, error
         return point
+
+    def _point(self, retention: Retention, log: LogExtent, wall_ns: int) -> TrimPoint | None:
+        """The trim point among the entries, or else among the blocks."""
+        point = trim_point(retention, log, now_ns=wall_ns)
+        if point is not None or not self._store.has_blocks():
+            return point
+        with self._store.blocks() as blocks:
+            # While a trim is being written, the base in memory is ahead of the blocks, and both must count once.
+            entry_bytes = self._machine.end_bytes - self.base.end_bytes
+            block_bytes = 0 if blocks.state.compacted is None else blocks.state.compacted.bytes
+            return block_trim_point(retention, log, blocks, bytes_kept=entry_bytes + block_bytes, now_ns=wall_ns)
+
+    def _bytes_between(self, log: LogExtent, point: TrimPoint | None, wanted: TrimPoint | None) -> int:
+        """How many more bytes of ``log`` a trim to ``wanted`` would free than a trim to ``point``."""
+        if wanted is None:
+            return 0
+        point = point or TrimPoint(log.first_index, log.first_seq)
+        first, stop = (max(log.first_index, end.first_index) for end in (point, wanted))
+        in_entries = log.record(stop).end_bytes - log.record(first).end_bytes
+        compacted_seqs = min(wanted.first_seq, self.base.last_seq + 1) - point.first_seq
+        if compacted_seqs <= 0:
+            return in_entries
+        # Blocks are estimated by their share of the seqs, because to add up their sizes would read them all.
+        share = compacted_seqs / max(compacted_seqs, self.base.last_seq - self._store.start().seq)
+        return in_entries + max(1, round(share * self._store.block_bytes()))
 
     def _wanted_a_while_ago(self, now: float, wanted_seq: int) -> int:
         """Notes ``wanted_seq``, and returns its value of `HELD_S_MIN` ago, or 0."""
@@ -194,13 +237,38 @@ class Trimmer:
         return now - self._steady_since
 
     # ------------------------------------------------------------------------------------------------ each node's part
-    def checkpointed(self, applied: int, first_index: int) -> None:
-        """Notes that a checkpoint is on disk. By its state, the log begins at ``first_index``."""
-        self._checkpointed, self._goal = applied, first_index
+    def checkpointed(self, applied: int, retained: Retained) -> None:
+        """Notes that a checkpoint as of the entry ``applied`` is on disk, whose state keeps ``retained``."""
+        self._checkpointed, self.retained, self._goal = applied, retained, retained.first_entry
 
     @property
     def wants_step(self) -> bool:
         return self._goal > self.base.applied + 1 and self.damage is None
+
+    @property
+    def is_compacting(self) -> bool:
+        """Whether the next step would delete entries that the log's own limits have not passed."""
+        return self.base.applied + 1 >= self.retained.first_index
+
+    @property
+    def lacks_room(self) -> bool:
+        """Whether compaction waits, because its next step would grow a file that is full."""
+        return self._room_needed > max(0, self._store.room.bytes) and self.is_compacting
+
+    def rests(self, now: float, last_index: int) -> bool:
+        """Whether compaction pauses, to leave time for publishes. It still removes twice what they add."""
+        if not self.is_compacting:
+            return False
+        if self.lacks_room:
+            return True
+        has_grown = 2 * (last_index - self._pace.last_index) >= STEP_ENTRIES_MAX
+        has_grown = has_grown or 2 * (self._machine.end_bytes - self._paced_bytes) >= COMPACTED_BYTES_MAX
+        return now < self._pace.resumes_at and not has_grown
+
+    def note_step(self, now: float, last_index: int) -> None:
+        """Notes when a `step` was taken, and the log's last index then."""
+        self._pace.note_step(now, last_index)
+        self._paced_bytes = self._machine.end_bytes
 
     def goal(self, *, last_index: int, held: int | None) -> int:
         """The index before which entries may be deleted, or 0. A leader keeps entries from ``held`` on if it can."""
@@ -261,16 +329,22 @@ class Trimmer:
         if self.damage is not None or goal <= base.applied + 1:
             return None
         last = min(goal - 1, base.applied + STEP_ENTRIES_MAX)
+        bytes_max = COMPACTED_BYTES_MAX
+        if not self.is_compacting:
+            last, bytes_max = min(last, self.retained.first_index - 1), STEP_BYTES_MAX
         try:
-            entries = self._store.entries(base.applied + 1, last, bytes_max=max(STEP_BYTES_MAX, 2 * bytes_added))
+            entries = self._store.entries(base.applied + 1, last, bytes_max=max(bytes_max, 2 * bytes_added))
             # The log may begin there soon, and then the term of this entry must be readable.
             self._store.term(entries[-1].index + 1)
+            if self.is_compacting and not self._has_room_for(entries):
+                return None
         except CorruptEntry as error:
             self.damage = error
             return None
         removed = 0
+        kept: list[KeptRun] = []
         for entry in entries:
-            base.apply(entry.index, entry.command)
+            kept += self._kept_runs(entry, base.apply(entry.index, entry.command).runs)
             removed += len(entry.command)
             if base.rows_since_checkpoint >= STEP_ROWS_MAX and removed >= 2 * bytes_added:
                 break
@@ -278,4 +352,41 @@ class Trimmer:
             self.obstacle = None  # its entry is removed now
         base.parts[AuditTrail].erase_personal(base.applied + 1)  # an idle log's base never reaches the trim itself
         changes = base.take_checkpoint()
-        return Trim(base.applied + 1, base.last_seq, base.last_timestamp, changes.rows, changes.postings)
+        splice = self._splice(Boundary(base.last_seq, base.applied, base.last_timestamp), kept)
+        return Trim(base.applied + 1, base.last_seq, base.last_timestamp, changes.rows, changes.postings, splice)
+
+    def _kept_runs(self, entry: Entry, runs: Sequence[RunLocation]) -> list[KeptRun]:
+        """Those of the ``runs`` of ``entry`` that can still be read."""
+        if not runs or runs[-1][1] + runs[-1][3] <= self.retained.first_seq:
+            return []
+        return [
+            KeptRun(topic, seq, seq + count - 1, timestamp, entry.index, entry.command[start:stop])
+            for topic, seq, timestamp, count, start, stop in runs
+            if self.retained.keeps(topic, seq + count - 1)
+        ]
+
+    def _has_room_for(self, entries: Sequence[Entry]) -> bool:
+        """Whether the blocks of ``entries`` fit into the store's room, or take less than the entries do."""
+        freed = sum(disk_bytes(len(entry.command)) for entry in entries)
+        self._room_needed = 0
+        if self._store.room.bytes >= 2 * freed:
+            return True
+        records = self._store.records(entries[0].index, entries[-1].index)
+        needed = 0.0
+        for entry, record in zip(entries, records, strict=True):
+            kept = self._kept_runs(entry, locate_runs(entry.command, record))
+            needed += sum(len(run.encoded) + RUN_EXTRA_BYTES for run in kept) / FULL_SHARE
+        self._room_needed = round(needed - freed)
+        return not self.lacks_room
+
+    def _splice(self, end: Boundary, kept: Sequence[KeptRun]) -> Splice | None:
+        """The change that continues the blocks up to ``end`` with the runs ``kept``, or None if none is needed."""
+        after = self._store.blocks_end()  # the blocks of a snapshot may reach beyond the base
+        if end.seq <= after or (end.seq < self.retained.first_seq and not self._store.has_blocks()):
+            return None
+        runs = [run for run in kept if run.first_seq > after]
+        with self._store.blocks() as blocks, suppress(KeyError, CorruptBlock):  # the base waits for no repair
+            last = blocks.stored(after)
+            if last.has_room:
+                after, runs = last.after, [*last.runs(), *runs]
+        return Splice(after, end.seq, [(block.key, block.value) for block in pack_blocks(after, end, runs)])

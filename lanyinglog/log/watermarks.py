@@ -140,21 +140,23 @@ class Watermarks:
         return progress
 
     def _last_seq_older(self, age_s: int, clock: trimmer.ClockReading) -> int:
-        """The end of the last entry whose messages are all older than ``age_s``. Costs a few dozen look-ups."""
+        """The seq up to which all messages are older than ``age_s``. Costs a few dozen look-ups."""
         applier = self._driver.core.applier
         if self._driver.loop.installing:
             return 0
 
-        def record_of(index: int) -> EntryRecord:
-            return applier.tail.record(index) or self._store.record(index)
+        cutoff_ns, first_index = clock.wall_ns - age_s * 10**9, applier.trimmer.base.applied + 1
 
         def is_young(record: EntryRecord) -> bool:
-            return record.timestamp + max(1, record.count) - 1 >= clock.wall_ns - age_s * 10**9
+            return record.timestamp + max(1, record.count) - 1 >= cutoff_ns
 
-        index = first_where(record_of, applier.trimmer.base.applied + 1, applier.machine.applied, is_young)
+        index = first_where(applier.record, first_index, applier.machine.applied, is_young)
         by_timestamps = applier.machine.last_seq
-        if index <= applier.machine.applied:
-            by_timestamps = record_of(index).first_seq - 1
+        if index == first_index:  # the blocks may have young messages too
+            with self._store.blocks() as blocks:
+                by_timestamps = blocks.seq_at_time(cutoff_ns) - 1
+        elif index <= applier.machine.applied:
+            by_timestamps = applier.record(index).first_seq - 1
         by_arrivals = applier.trimmer.arrivals.last_seq_before(clock.now - age_s)
         return min(max(by_timestamps, by_arrivals), self._reader.last_seq)
 

@@ -125,6 +125,8 @@ def is_small(writes: Writes) -> bool:
     """Whether these are only a few entries, and perhaps a small checkpoint."""
     if writes.trim is not None or writes.repairs or writes.stage is not None or writes.install is not None:
         return False
+    if writes.changes_blocks:
+        return False
     checkpoint = writes.checkpoint
     if checkpoint is not None:
         rows = len(checkpoint.rows) + len(checkpoint.records) + len(checkpoint.postings)

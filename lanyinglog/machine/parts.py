@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from lanyinglog.format.levels import HOLD_SINCE, RECEIPTS_SINCE, UNLIMITED_TOPICS_SINCE
+from lanyinglog.format.levels import COMPACTION_SINCE, HOLD_SINCE, RECEIPTS_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.mqtt_sessions import OUTBOX, RETAINED_TABLE
 from lanyinglog.format.results import Stored
@@ -18,6 +18,7 @@ from lanyinglog.machine.commands import (
     KIND_ACCESS,
     KIND_AUDIT,
     KIND_CANCEL,
+    KIND_COMPACT,
     KIND_DELAY,
     KIND_DELAY_FOR,
     KIND_ERA,
@@ -36,6 +37,7 @@ from lanyinglog.machine.commands import (
     KIND_WATERMARK,
     MQTT_KINDS,
 )
+from lanyinglog.machine.compaction import Compaction, Retained
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.eras import Eras
 from lanyinglog.machine.feature_level import FeatureLevel
@@ -84,6 +86,7 @@ PARTS: Sequence[tuple[bytes, type[Part], Mapping[int, Callable[[Any, bytes, Appl
     (LOGS_PART, LogTable, {KIND_LOGS: LogTable.change}),
     (b"a", AuditTrail, {KIND_AUDIT: AuditTrail.record}),
     (b"w", Receipts, {KIND_ABORT: Receipts.abort}),
+    (b"k", Compaction, {KIND_COMPACT: Compaction.compact}),
     (b"y", RetentionRules, {KIND_RULE: RetentionRules.change, KIND_WATERMARK: RetentionRules.expire}),
 )
 """For each part of the state: the prefix of its row keys, and the kinds of commands that change it. A command may
@@ -107,6 +110,7 @@ class StateParts:
         self.receipts: Receipts = self.parts[Receipts]
         self.delayed: DelayedBatches = self.parts[DelayedBatches]
         self.purges: Purges = self.parts[Purges]
+        self.compaction: Compaction = self.parts[Compaction]
         self.mqtt: MqttSessions = self.parts[MqttSessions]
         self.mqtt.groups = self.groups
         self.rule_holds = RuleHolds(self.rules, self.groups, self.mqtt.outbox, self.log_start)
@@ -152,6 +156,18 @@ class StateParts:
         return min(self.groups.held_seq(self.log_start.first_seq), self.mqtt.outbox.held_seq)
 
     @property
+    def retained(self) -> Retained:
+        start, compaction = self.log_start, self.compaction
+        return Retained(
+            first_index=start.first_index,
+            first_seq=start.first_seq,
+            purged=self.purges.purged,
+            compacted_before=compaction.first_index,
+            purged_at=compaction.purged_at,
+            requested_at=compaction.requested_at,
+        )
+
+    @property
     def rows_since_checkpoint(self) -> int:
         """About how many rows `take_checkpoint` would have to encode."""
         parts = len(self.groups.changed) + len(self.topics.changed) + len(self.producers.changed)
@@ -172,8 +188,8 @@ class StateParts:
             self.topics.clear()
         if at.level < RECEIPTS_SINCE <= self.level:
             self.receipts.note_incomplete(at.last_seq)
-        if kind == KIND_TRIM:
-            self.parts[AuditTrail].erase_personal(self.log_start.first_index)
+        if kind in (KIND_TRIM, KIND_COMPACT):
+            self.parts[AuditTrail].erase_personal(self.retained.first_entry)
         if kind == KIND_LOGS:
             self.mqtt.outbox.forget_removed(self.logs.routes)
         if kind in (KIND_LEVEL, KIND_TRIM) and self.level >= UNLIMITED_TOPICS_SINCE:
@@ -181,6 +197,16 @@ class StateParts:
         if kind in (KIND_RULE, KIND_WATERMARK, KIND_TRIM):
             self.rules.forget_removed(self.log_start.first_seq)
         self._hide_expired()
+        self._note_hidden(kind, at)
+
+    def _note_hidden(self, kind: int, at: ApplyContext) -> None:
+        """Tells `Compaction` how far a command has hidden messages."""
+        if kind == KIND_WATERMARK:
+            self.compaction.note_hidden(self.rules.rules.highest, at.entry, is_purge=False)
+        elif kind == KIND_PURGE and self.level >= COMPACTION_SINCE:
+            self.compaction.note_hidden(at.last_seq, at.entry, is_purge=True)
+        elif at.level < COMPACTION_SINCE <= self.level and self.purges.purged.filters:
+            self.compaction.note_hidden(max(self.purges.purged.filters.values()), at.entry, is_purge=True)
 
     def _hide_expired(self) -> None:
         """Gives the rules to `Purged`, by which all readers skip what is hidden."""

@@ -1,6 +1,6 @@
-"""The task that erases trimmed data from a log's files, a step at a time in a worker thread (`store.erasure`).
+"""The task that erases deleted data from a log's files, a step at a time in a worker thread (`store.erasure`).
 
-A pass begins when the log's start has moved since the last one began. So a log without retention costs nothing.
+A pass begins when entries or blocks were deleted since the last one began. So a log without retention costs nothing.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ STEP_PAUSES = 2
 """The pause after a step, as a multiple of the step's time. So a slow or busy disk is left alone for longer."""
 PASS_PAUSES = 10
 PASS_PAUSE_S_MAX = 300.0
-"""The same after a pass. A busy log reuses most free pages within this time, which spares erasing them."""
+"""The same after a pass. A busy log reuses most free pages within this time, which spares erasing them. A
+request for compaction ends the pause."""
 
 log = structlog.get_logger()
 
@@ -31,18 +32,27 @@ class Erasing:
         self._limiter = trio.CapacityLimiter(1)
         self.erased_seq = 0
         """The files have no message up to this seq. It is 0 after a start, until a pass has ended."""
+        self.requested_at = 0
+        """The last request for compaction (`machine.compaction`) of whose deletions the files have nothing."""
         self.progress: int | None = None
         """The most steps that an attempt at the pass has taken, or None if no pass is under way or failing."""
 
     async def run(self) -> None:
-        """Erases trimmed data from the files whenever the log's start has moved, for ever. Raises `OSError` if the data
-        file could not be written.
+        """Erases deleted data from the files whenever there is some, for ever. Raises `OSError` if the data file could
+        not be written.
         """
-        erased_before, has_failed = 1, False
+        erased, has_failed, resume_at = (1, 0), False, 0.0
         while True:
             await trio.sleep(POLL_S)
-            base = self._store.base()
-            if base.first == erased_before or self._driver.loop.installing:
+            if self._driver.loop.installing:
+                continue
+            # First, because what the cleaner reports is deleted already.
+            requested_at = self._driver.core.applier.cleaner.cleaned.requested_at
+            deleted, start = (self._store.bounds()[0], self._store.splices), self._store.start()
+            if deleted == erased:
+                self.requested_at = requested_at
+                continue
+            if trio.current_time() < resume_at and requested_at == self.requested_at:
                 continue
             began = trio.current_time()
             try:
@@ -53,8 +63,10 @@ class Erasing:
                 has_failed = True
                 await trio.sleep(PASS_PAUSE_S_MAX)
             else:
-                erased_before, self.erased_seq, has_failed, self.progress = base.first, base.last_seq, False, None
-                await trio.sleep(min(PASS_PAUSES * (trio.current_time() - began), PASS_PAUSE_S_MAX))
+                erased, has_failed, self.progress = deleted, False, None
+                self.erased_seq, self.requested_at = start.seq, requested_at
+                now = trio.current_time()
+                resume_at = now + min(PASS_PAUSES * (now - began), PASS_PAUSE_S_MAX)
 
     async def _erase(self) -> None:
         taken = 0

@@ -22,6 +22,10 @@ def task_probes(service: LogService, driver: Driver, erasing: Erasing, access: A
         applied = driver.machine.applied
         return applied if applied < service.admin.stored_commit and not driver.loop.installing else None
 
+    def repair() -> int | str | None:
+        block = driver.replica.block_repair.damage
+        return next(iter(driver.replica.repair.damaged), None if block is None else block.message)
+
     def topic_index() -> list[int] | None:
         """The bounds of the topic index's gaps if it lacks many entries, and otherwise None. The end of the last gap is
         left out, because it moves with the log.
@@ -50,7 +54,7 @@ def task_probes(service: LogService, driver: Driver, erasing: Erasing, access: A
     return {
         "requests": overload_probe(access.rejections.counts),
         "applying": applying,
-        "repair": lambda: next(iter(driver.replica.repair.damaged), None),
+        "repair": repair,
         "retention": lambda: driver.is_trim_stuck or None,
         "topic_index": topic_index,
         "erasure": lambda: erasing.progress,

@@ -8,7 +8,7 @@ The body of an append frame has these fields for each entry, little-endian: u64 
 command.
 
 The body of a chunk or copy frame begins with a u32 number of rows. Each row has u16 length of its key, u32 length of
-the row, u32 CRC32C of key and row, key, row. Entries follow, as in an append.
+the row, u32 CRC32C of key and row, key, row. Entries follow, as in an append. A frame with blocks has only rows.
 
 The body of a forward frame has these fields for each update: u32 length, u32 CRC32C, the body of its command.
 """
@@ -138,6 +138,8 @@ class Offer(PeerMessage, frozen=True):
     last_seq: int
     last_timestamp: int
     rows: int
+    has_blocks: bool = False
+    """Whether the follower must first fetch the blocks up to ``last_seq``."""
 
 
 class FetchChunk(PeerMessage, frozen=True):
@@ -290,6 +292,27 @@ class ChecksumReply(PeerMessage, frozen=True):
     """Whether the sender knows that it differs from the majority."""
 
 
+class FetchBlocks(PeerMessage, frozen=True):
+    """Asks for the blocks with the seqs after ``after``, up to ``last_seq`` (`block_copies`)."""
+
+    kind = 162
+    after: int
+    last_seq: int
+
+
+class Blocks(PeerMessage, frozen=True):
+    """The response to `FetchBlocks`: the first of those blocks as ``rows``, cleaned as of the entry ``applied``."""
+
+    kind = 163
+    after: int
+    applied: int
+    rows: tuple[tuple[bytes, bytes], ...] = ()
+
+    @property
+    def bytes(self) -> int:
+        return sum(len(key) + len(value) for key, value in self.rows)
+
+
 ELECTORAL = (VoteRequest, Vote, PreVoteRequest, PreVote, TimeoutNow)
 LOG_TRAFFIC = (Append, Appended, Committed, Heartbeat, Alive)
 """For these messages, the engine alone decides whether there is anything to do."""
@@ -328,13 +351,15 @@ def to_parts(message: PeerMessage) -> tuple[int, dict[str, Any], Sequence[bytes]
     if isinstance(message, Forward):
         parts = [_UPDATE.pack(len(update), google_crc32c.value(update)) + update for update in message.updates]
         return message.kind, header, parts
-    if not isinstance(message, Append | Chunk | Copy):
+    if not isinstance(message, Append | Chunk | Copy | Blocks):
         return message.kind, header, ()
     body: list[bytes] = []
-    if isinstance(message, Chunk | Copy):
+    if isinstance(message, Chunk | Copy | Blocks):
         body.append(_COUNT.pack(len(message.rows)))
         for key, row in message.rows:
             body += (_ROW.pack(len(key), len(row), google_crc32c.value(key + row)), key, row)
+    if isinstance(message, Blocks):
+        return message.kind, header, body
     for entry in message.entries:
         body += (_ENTRY.pack(entry.index, entry.term, entry.crc, len(entry.command)), entry.command)
     return message.kind, header, body
@@ -345,6 +370,8 @@ def from_parts(kind: int, header: Mapping[str, Any], body: bytes) -> PeerMessage
     cls = _BY_KIND.get(kind)
     if cls is None:
         raise ProtocolError(f"a peer frame of unknown kind {kind}")
+    if cls is Offer:
+        header = {"has_blocks": False, **header}  # a leader of the previous release does not say
     values: dict[str, Any] = {}
     for name, wanted in _TYPES[kind].items():
         value: Any = header.get(name)
@@ -359,6 +386,10 @@ def from_parts(kind: int, header: Mapping[str, Any], body: bytes) -> PeerMessage
         values["rows"], at = _rows(body)
         first_field = "first" if cls is Chunk else "index"
         values["entries"] = _entries(body[at:], after=values[first_field] - 1)
+    elif cls is Blocks:
+        values["rows"], at = _rows(body)
+        if at != len(body):
+            raise ProtocolError("a frame with blocks has more than rows")
     elif cls is Forward:
         values["updates"] = _updates(body)
     elif body:

@@ -29,6 +29,7 @@ from msgspec import structs
 
 from lanyinglog.errors import CorruptEntry
 from lanyinglog.machine.members import Members
+from lanyinglog.raft.block_copies import BlockRepair, copy_blocks
 from lanyinglog.raft.catch_up import RecentIndex
 from lanyinglog.raft.disk_watch import DiskWatch, OtherDelays
 from lanyinglog.raft.election import Election, ElectionTiming
@@ -41,8 +42,10 @@ from lanyinglog.raft.messages import (
     ELECTORAL,
     LOG_TRAFFIC,
     Appended,
+    Blocks,
     Chunk,
     Copy,
+    FetchBlocks,
     FetchChunk,
     Join,
     Joined,
@@ -57,8 +60,9 @@ from lanyinglog.raft.messages import (
 )
 from lanyinglog.raft.progress import WINDOW_APPENDS_MAX
 from lanyinglog.raft.repair import Repair
-from lanyinglog.raft.snapshots import SnapshotSink, SnapshotSource
+from lanyinglog.raft.snapshots import CHUNK_BYTES, SnapshotSink, SnapshotSource
 from lanyinglog.raft.transfer import LeadershipTransfer
+from lanyinglog.store.blocks import CorruptBlock
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.types import Checkpoint, Entry, Trim, Writes
 
@@ -138,8 +142,10 @@ class Replica:
         as any other, but leads only while no other can: a leader computes increments and conditions from its state."""
         self._successor_retry_at: dict[str, float] = {}
         self.source = SnapshotSource(store)
-        self.sink = SnapshotSink(self.journal)
+        self.sink = SnapshotSink(self.journal, store)
         self.repair = Repair(store)
+        self.block_repair = BlockRepair(store)
+        self._store = store
         self.joining: Joining | None = None
         if newcomer:
             self._begin_joining(
@@ -201,6 +207,14 @@ class Replica:
             return
         if isinstance(message, Copy):
             self.repair.arrived(sender, message, now)
+            return
+        if isinstance(message, FetchBlocks):
+            self._give_blocks(sender, message, now)
+            return
+        if isinstance(message, Blocks):
+            # Blocks have only committed messages, so they are valid in any term.
+            self.block_repair.arrived(sender, message)
+            self.sink.blocks_arrived(sender, message)
             return
         term_before = self.engine.term
         self.guard.receive(sender, message)
@@ -273,6 +287,27 @@ class Replica:
             index = int(damage.hint or 0)
             if not self.repair.want(index) or self.repair.is_lost(index):
                 raise
+
+    def _give_blocks(self, to: str, fetch: FetchBlocks, now: float) -> None:
+        """Sends ``to`` the blocks that it requests, for a snapshot or a repair."""
+        try:
+            if self.leads and to in self.guard.peers and self.guard.is_behind(to):
+                copy = self.source.answer_blocks(to, fetch, now, trimmed_at=self._all_trims_at())
+            else:
+                copy = copy_blocks(self._store, fetch, CHUNK_BYTES)
+        except CorruptBlock as damage:
+            self.block_repair.want(damage)
+            copy = Blocks(fetch.term, fetch.after, 0)
+        self.send(to, copy)
+
+    def _all_trims_at(self) -> int | None:
+        """The applied index of a leader that has applied all trims of earlier terms, or else None. After a snapshot,
+        its log may begin later than the trims that it has applied say.
+        """
+        applied = self.engine.applied
+        if applied >= self.journal.first_index and self.journal.term(applied) == self.engine.term:
+            return applied
+        return None
 
     def held_index(self, now: float) -> int | None:
         """The furthest index to which the log can be trimmed without hurting followers, or None for no limit."""
@@ -398,6 +433,9 @@ class Replica:
                 self.engine.send_soon()
             for peer, question in self.repair.questions(list(self.guard.peers), self.engine.term, now):
                 self.send(peer, question)
+            asked = self.block_repair.question(list(self.guard.peers), self.engine.term, now)
+            if asked is not None:
+                self.send(*asked)
         if self._may_tick():
             self.engine.tick(now)
             self._follow_members()
@@ -604,8 +642,13 @@ class Replica:
     # ------------------------------------------------------------------------------------------------- the disk
     @property
     def wants_write(self) -> bool:
-        due = self.journal.dirty or self.sink.wants_write or self.repair.wants_write
+        due = self.journal.dirty or self.sink.wants_write or self.repair.wants_write or self.block_repair.wants_write
         return due and not self.journal.writing
+
+    @property
+    def brings_blocks(self) -> bool:
+        """Whether the next write has blocks from a peer, and so must neither trim nor clean."""
+        return self.sink.brings_blocks or self.block_repair.wants_write
 
     def begin_write(self, checkpoint: Checkpoint | None = None, trim: Trim | None = None) -> Writes:
         """Takes all changes until now, and returns them as one transaction, perhaps with a ``checkpoint`` and a
@@ -627,11 +670,19 @@ class Replica:
             repairs = self.repair.begin_write()
         else:
             repairs = ()
+        splice = self.block_repair.begin_write() or self.sink.begin_blocks_write()
         has_snapshot = stage is not None or install is not None
-        if trim is None and not has_snapshot and not joining_changed and not repairs:
+        if trim is None and splice is None and not has_snapshot and not joining_changed and not repairs:
             return writes
         return structs.replace(
-            writes, trim=trim, joined=joined, rejoins=rejoins, stage=stage, install=install, repairs=repairs
+            writes,
+            trim=trim,
+            joined=joined,
+            rejoins=rejoins,
+            stage=stage,
+            install=install,
+            repairs=repairs,
+            splice=splice,
         )
 
     def end_write(self, now: float) -> None:
@@ -646,6 +697,7 @@ class Replica:
             self.send(*asked)
         if self.installed:
             return
+        self.block_repair.end_write()
         self.guard.count_durable()
         self.guard.commit_durable()
         if self.joining is not None:

@@ -14,6 +14,9 @@ so a new leader can resume the transfer. The leader does not trim while the foll
 has to, its next response is a new offer, and the follower starts over. So does a follower that is killed. It keeps its
 old log until the last chunk has arrived.
 
+If the leader has blocks, the follower first fetches those that follow its own (`block_copies`). They are valid whatever
+the base is, so it keeps them when it starts over.
+
 Invariants
 
 1. A snapshot is installed only if it goes beyond everything committed here, and this log lacks its last entry. A log
@@ -27,10 +30,11 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import NamedTuple
 
+from lanyinglog.raft.block_copies import copy_blocks, splice_of
 from lanyinglog.raft.journal import Journal
-from lanyinglog.raft.messages import Chunk, FetchChunk, Offer
+from lanyinglog.raft.messages import Blocks, Chunk, FetchBlocks, FetchChunk, Offer
 from lanyinglog.store.stored_log import StoredLog
-from lanyinglog.store.types import Entry, SnapshotHead, Stage
+from lanyinglog.store.types import Entry, SnapshotHead, Splice, Stage
 
 CHUNK_BYTES = 256 << 10
 """The size of one chunk: a short read for the leader, and one sync for the follower."""
@@ -86,7 +90,16 @@ class SnapshotSource:
 
     def offer(self, term: int) -> Offer:
         base = self._store.base()
-        return Offer(term, base.first, base.last_seq, base.last_timestamp, base.rows)
+        has_blocks = self._store.start().seq < base.last_seq
+        return Offer(term, base.first, base.last_seq, base.last_timestamp, base.rows, has_blocks)
+
+    def answer_blocks(self, sender: str, fetch: FetchBlocks, now: float, *, trimmed_at: int | None) -> Blocks:
+        """The blocks that a follower requests for a snapshot (`copy_blocks`). The base waits for it meanwhile."""
+        copy = copy_blocks(self._store, fetch, CHUNK_BYTES, trimmed_at=trimmed_at)
+        self.draws[sender] = now, 100 * fetch.after // max(1, fetch.last_seq)
+        progress = FetchChunk(fetch.term, self._store.base().first, fetch.after, b"")
+        self.recoveries.fetched(sender, progress, now, done=False)
+        return copy
 
     def answer(self, sender: str, fetch: FetchChunk, now: float) -> Chunk | Offer:
         """The chunk that the follower requests, or a new offer if the base has changed."""
@@ -121,8 +134,12 @@ class SnapshotSink:
     turns true when the whole snapshot is on disk, and replaces the log.
     """
 
-    def __init__(self, journal: Journal) -> None:
+    def __init__(self, journal: Journal, store: StoredLog) -> None:
         self._journal = journal
+        self._store = store
+        self._has_blocks = False
+        self._blocks: Splice | None = None
+        self._is_writing_blocks = False
         self._source = ""
         self._head: SnapshotHead | None = None
         self._received = 0
@@ -137,17 +154,30 @@ class SnapshotSink:
     @property
     def percent(self) -> int | None:
         """The percentage of an arriving snapshot that is on disk here, or None."""
-        return None if self._head is None else 100 * self._received // max(1, self._head.rows)
+        if self._head is None:
+            return None
+        if self._lacks_blocks(self._head):
+            return 100 * self._store.blocks_end() // self._head.last_seq
+        return 100 * self._received // max(1, self._head.rows)
+
+    def _lacks_blocks(self, head: SnapshotHead) -> bool:
+        return self._has_blocks and self._store.blocks_end() < head.last_seq
 
     @property
     def wants_write(self) -> bool:
-        return self._part is not None and not self._writing
+        return self.brings_blocks or (self._part is not None and not self._writing)
 
-    def offered(self, sender: str, offer: Offer, now: float) -> FetchChunk | None:
+    @property
+    def brings_blocks(self) -> bool:
+        """Whether it has blocks for the next write."""
+        return self._blocks is not None and not self._is_writing_blocks
+
+    def offered(self, sender: str, offer: Offer, now: float) -> FetchChunk | FetchBlocks | None:
         """Handles an offer of the leader. Returns the request for the next chunk, or None."""
         head = SnapshotHead(offer.first, offer.last_seq, offer.last_timestamp, offer.rows)
-        if self._part is not None or self._writing or not self._goes_beyond(head):
+        if self._part is not None or self._blocks is not None or self._writing or not self._goes_beyond(head):
             return None
+        self._has_blocks = offer.has_blocks
         if head != self._head:
             # Rows of two snapshots must not be mixed, so the transfer begins again.
             self._head = head
@@ -161,15 +191,36 @@ class SnapshotSink:
     def _goes_beyond(self, head: SnapshotHead) -> bool:
         return head.first + 1 > self._journal.hard_state.commit and head.rows > 0
 
-    def _ask(self, term: int, now: float) -> FetchChunk:
+    def _ask(self, term: int, now: float) -> FetchChunk | FetchBlocks:
         assert self._head is not None
         self._asked_at = now
+        if self._lacks_blocks(self._head):
+            return FetchBlocks(term, self._store.blocks_end(), self._head.last_seq)
         return FetchChunk(term, self._head.first, self._received, self._after)
+
+    def blocks_arrived(self, sender: str, copy: Blocks) -> None:
+        """Accepts blocks, if they continue this node's and are still needed."""
+        head = self._head
+        if head is None or sender != self._source or self._part is not None or self._blocks is not None:
+            return
+        if not self._goes_beyond(head):
+            self.abandon()
+        elif copy.after == self._store.blocks_end():
+            self._blocks = splice_of(copy, head.last_seq)
+
+    def begin_blocks_write(self) -> Splice | None:
+        """The blocks for the next transaction, unless this node has meanwhile made its own of their first seqs."""
+        if self._blocks is not None and self._blocks.after != self._store.blocks_end():
+            self._blocks = None
+        self._is_writing_blocks = self._blocks is not None
+        return self._blocks
 
     def arrived(self, sender: str, chunk: Chunk) -> None:
         """Accepts a chunk, if it answers the last request and is still needed."""
         head = self._head
         if head is None or (sender, chunk.first, chunk.after) != (self._source, head.first, self._after):
+            return
+        if self._blocks is not None or self._lacks_blocks(head):
             return
         if self._part is None and not self._writing and self._fits(head, chunk):
             self._part = chunk
@@ -202,14 +253,18 @@ class SnapshotSink:
             return None, None
         self._writing = True
         self._finishing = part.done
-        return Stage(head, part.rows, restart=self._restart), part.entries if part.done else None
+        stage = Stage(head, part.rows, restart=self._restart, has_blocks=self._has_blocks)
+        return stage, part.entries if part.done else None
 
     def _holds(self, entry: Entry) -> bool:
         journal = self._journal
         return journal.first_index <= entry.index <= journal.last_index and journal.term(entry.index) == entry.term
 
-    def end_write(self, term: int, now: float) -> tuple[str, FetchChunk] | None:
-        """Notes that the chunk is on disk. Returns the recipient and the next request."""
+    def end_write(self, term: int, now: float) -> tuple[str, FetchChunk | FetchBlocks] | None:
+        """Notes that the chunk or the blocks are on disk. Returns the recipient and the next request."""
+        if self._is_writing_blocks:
+            self._blocks, self._is_writing_blocks = None, False
+            return self._source, self._ask(term, now)
         part = self._part
         if not self._writing or part is None:
             return None

@@ -98,6 +98,8 @@ class FeedSender:
             page = await self._source.read_into(encoder.next_page())
         except Trimmed:
             return None
+        if page.purged:  # compaction has erased some, and the follower's ring needs every seq
+            return None
         return encoder.push(page) if self._spend(page) else None
 
     async def _send_next(self) -> None:

@@ -228,7 +228,7 @@ def accept_copy(aside: Path, *, source: str) -> tuple[Identity, LogState]:
     """
     check_copy(aside, source=source)
     identity, state = peek(aside)
-    if state.installing:
+    if state.installing or state.peer_applied > state.last:
         raise StoreError(f"{source} is being replaced by a snapshot: back up another node, or try again later")
     return identity, state
 
@@ -440,7 +440,11 @@ def begin_anew(tables: Tables, state: LogState, *, commit: int, term: int, comma
     last += len(commands)
     # Nobody has promised anything in the new cluster, so each node is a full member from the start. The new entries are
     # committed, because all nodes have them.
-    return state._replace(last=last, hard=HardState(term, None, last), joined=True)
+    state = state._replace(last=last, hard=HardState(term, None, last), joined=True)
+    if state.compacted is None:
+        return state
+    # The entries that explain the gaps in a peer's blocks may be lost, and readers must not wait for them.
+    return state._replace(compacted=state.compacted._replace(peer_applied=min(state.peer_applied, last)))
 
 
 def _map_bytes(directory: Path) -> int:

@@ -102,7 +102,9 @@ class Eraser:
         """
         memory = self._memory
         self._clear_buffers()
-        for tree in (None, b"", *layout.DATABASES):
+        with self._env.begin() as txn:
+            databases = layout.databases_in(txn.get)
+        for tree in (None, b"", *databases):
             yield from self._clear_gaps(tree, layout.index_key(memory.clean_before) if tree in _APPENDED else b"")
         self._clear_copies()
         yield from self._clear_free_pages(memory)

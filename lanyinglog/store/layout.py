@@ -2,7 +2,7 @@
 
 A data directory has ``data.mdb`` (all data), ``wal`` (the newest small entries, see `wal`), ``lock.mdb`` (LMDB's table
 of readers) and ``owner.lock``, which the one process that uses the directory locks. A new data file is prepared in
-``new``. The environment has eight named databases:
+``new``. The environment has nine named databases:
 
 ==========  ===================================  ====================================================================
 database    key                                  value
@@ -15,10 +15,12 @@ postings    topic id u32 BE, block u32 BE        CRC u32
 base        the state machine's                  like rows: the state as of the entry before the first
 staged      the state machine's                  like rows: of a snapshot that is arriving
 arrivals    index u64 BE                         like entries: the first two after that snapshot
+blocks      last seq u64 BE                      the messages that remain of compacted entries (`blocks`)
+meta        ``cleaned``                          CRC u32, how far the blocks are cleaned (`machine.compaction`)
 meta        ``format``                           CRC u32, format version u32
 meta        ``identity``                         CRC u32, msgpack map: log, node, cluster
 meta        ``state``                            CRC u32, 19 u64 and flags u8 (see `encode_state`), vote: length
-                                                 u16, UTF-8
+                                                 u16, with blocks 7 more u64, UTF-8
 ==========  ===================================  ====================================================================
 
 ``rows`` and ``base`` end with the rows of users' tables (`table_rows`).
@@ -33,6 +35,9 @@ value. LMDB has no checksums, and a value under the wrong key is as bad as a fli
 Every change here raises `FORMAT_VERSION`. The value under ``format`` itself never changes its shape, so any version can
 recognise any other. While a node runs, it is `FORMAT_WITH_WAL`. After a kill, the WAL belongs to the log, and an older
 program must not start without it.
+
+A log has the formats with blocks only while it has some. Until then the previous release can open it, and ignores the
+empty database. A log of an earlier release gets that database with its next transaction.
 """
 
 from __future__ import annotations
@@ -45,15 +50,17 @@ import google_crc32c
 
 from lanyinglog.errors import CorruptEntry, ProtocolError, StoreError
 from lanyinglog.format import codec
-from lanyinglog.store.state import LogState
-from lanyinglog.store.types import ENTRY_BYTES_MAX, Entry, EntryRecord, HardState, SnapshotHead, entry_crc
+from lanyinglog.store.state import Compacted, LogState
+from lanyinglog.store.types import ENTRY_BYTES_MAX, Boundary, Entry, EntryRecord, HardState, SnapshotHead, entry_crc
 
 FORMAT_VERSION = 6
 """The format of a data file that is complete by itself."""
 FORMAT_WITH_WAL = 5
-_FORMATS_WITH_WAL = (4, FORMAT_WITH_WAL)
+FORMAT_WITH_BLOCKS = 7
+FORMAT_WITH_BLOCKS_AND_WAL = 8
+_FORMATS_WITH_WAL = (4, FORMAT_WITH_WAL, FORMAT_WITH_BLOCKS_AND_WAL)
 """In format 4, the WAL has no votes."""
-_FORMATS = (3, *_FORMATS_WITH_WAL, FORMAT_VERSION)
+_FORMATS = (3, *_FORMATS_WITH_WAL, FORMAT_VERSION, FORMAT_WITH_BLOCKS)
 """Format 3 has the same bytes as 6, and a feature level up to 8."""
 
 LMDB_VERSION = 0
@@ -73,12 +80,14 @@ POSTINGS = b"postings"
 BASE = b"base"
 STAGED = b"staged"
 ARRIVALS = b"arrivals"
+BLOCKS = b"blocks"
 META = b"meta"
-DATABASES = (ENTRIES, RECORDS, ROWS, POSTINGS, BASE, STAGED, ARRIVALS, META)
+DATABASES = (ENTRIES, RECORDS, ROWS, POSTINGS, BASE, STAGED, ARRIVALS, BLOCKS, META)
 
 FORMAT_KEY = b"format"
 IDENTITY_KEY = b"identity"
 STATE_KEY = b"state"
+CLEANED_KEY = b"cleaned"
 
 KEY_BYTES_MAX = 511
 """LMDB's limit, which is compiled in. Empty keys are not allowed either."""
@@ -89,7 +98,8 @@ _ENTRY = struct.Struct("<QII")
 _U32 = struct.Struct("<I")
 _RECORD = struct.Struct("<QIQQ")
 _STATE = struct.Struct("<19QBH")
-_JOINED, _STAGING, _INSTALLING = 1, 2, 4
+_COMPACTED = struct.Struct("<7Q")
+_JOINED, _STAGING, _INSTALLING, _HAS_BLOCKS = 1, 2, 4, 8
 ENTRY_HEADER_BYTES = _ENTRY.size + _U32.size
 SEAL_BYTES = _U32.size
 _NO_VOTE = 0xFFFF
@@ -233,6 +243,17 @@ def decode_identity(value: bytes) -> Identity:
         raise Damaged(str(error)) from error
 
 
+def format_of(state: LogState, *, has_wal: bool) -> int:
+    if state.compacted is None:
+        return FORMAT_WITH_WAL if has_wal else FORMAT_VERSION
+    return FORMAT_WITH_BLOCKS_AND_WAL if has_wal else FORMAT_WITH_BLOCKS
+
+
+def databases_in(get: Callable[[bytes], object]) -> list[bytes]:
+    """The names of a log's databases. ``get`` reads the unnamed one, which lists them."""
+    return [name for name in DATABASES if name != BLOCKS or get(name) is not None]
+
+
 def encode_format(version: int = FORMAT_VERSION) -> bytes:
     return seal(FORMAT_KEY, _U32.pack(version))
 
@@ -251,22 +272,27 @@ def encode_state(state: LogState) -> bytes:
 
     In this order: first, last, term, commit, applied, next_seq, record_timestamp, last_timestamp, rows, postings,
     base_seq, base_timestamp, base_rows. Then of an arriving snapshot: first, last_seq, last_timestamp, rows, and how
-    many rows are here. Then transaction, flags (1 joined, 2 a snapshot is arriving, 4 it is being installed), and
-    vote.
+    many rows are here. Then transaction, flags (1 joined, 2 a snapshot is arriving, 4 it is being installed, 8 it
+    has blocks), and the length of the vote. Then, with flag 8, the numbers of `Compacted`. Then the vote.
     """
     hard, head = state.hard, state.staging or _NO_HEAD
     vote = b"" if hard.vote is None else hard.vote.encode()
     assert len(vote) < _NO_VOTE, f"a vote of {len(vote)} bytes"
+    flags = _JOINED * state.joined | _STAGING * (state.staging is not None) | _INSTALLING * state.installing
+    of_blocks = b""
+    if state.compacted is not None:
+        flags |= _HAS_BLOCKS
+        of_blocks = _COMPACTED.pack(*state.compacted.start, *state.compacted[1:])
     numbers = _STATE.pack(
         *(state.first, state.last, hard.term, hard.commit, state.applied),
         *(state.next_seq, state.record_timestamp, state.last_timestamp, state.rows, state.postings),
         *(state.base_seq, state.base_timestamp, state.base_rows),
         *(head.first, head.last_seq, head.last_timestamp, head.rows, state.staged_rows),
         state.transaction,
-        _JOINED * state.joined | _STAGING * (state.staging is not None) | _INSTALLING * state.installing,
+        flags,
         _NO_VOTE if hard.vote is None else len(vote),
     )
-    return seal(STATE_KEY, numbers + vote)
+    return seal(STATE_KEY, numbers + of_blocks + vote)
 
 
 def decode_state(value: bytes) -> LogState:
@@ -274,7 +300,11 @@ def decode_state(value: bytes) -> LogState:
     body = unseal(STATE_KEY, value)
     try:
         first, last, term, commit, applied, *rest, flags, length = _STATE.unpack_from(body)
-        vote = None if length == _NO_VOTE else body[_STATE.size :].decode()
+        compacted, vote_at = None, _STATE.size
+        if flags & _HAS_BLOCKS:
+            of_blocks = _COMPACTED.unpack_from(body, vote_at)
+            compacted, vote_at = Compacted(Boundary(*of_blocks[:3]), *of_blocks[3:]), vote_at + _COMPACTED.size
+        vote = None if length == _NO_VOTE else body[vote_at:].decode()
     except (struct.error, UnicodeDecodeError) as error:
         raise Damaged(str(error)) from error
     *numbers, head_first, head_seq, head_timestamp, head_rows, staged_rows, transaction = rest
@@ -285,6 +315,7 @@ def decode_state(value: bytes) -> LogState:
         staged_rows=staged_rows,
         installing=bool(flags & _INSTALLING),
         transaction=transaction,
+        compacted=compacted,
     )
 
 
@@ -299,6 +330,7 @@ def expected_counts(state: LogState) -> dict[bytes, int]:
         POSTINGS: state.postings,
         BASE: state.base_rows,
         STAGED: state.staged_rows,
+        BLOCKS: 0 if state.compacted is None else state.compacted.blocks,
     }
 
 

@@ -103,11 +103,11 @@ class LmdbStore(StoredLog):
         with self._reading() as tables:
             get = partial(tables.get, layout.META)
             stored, self._stored, has_wal = layout.read_meta(directory, get, tables.txn.id())
-            counts = {name: tables.count(name) for name in layout.DATABASES}
+            counts = {name: tables.count(name) for name in self._databases}
         if stored != identity:
             raise StoreError(f"{directory} belongs to {_describe(stored)}, not to {_describe(identity)}")
         _check_counts(directory, self._stored, counts)
-        self._format = layout.FORMAT_WITH_WAL if has_wal else layout.FORMAT_VERSION
+        self._needs_wal = has_wal
         if has_wal:
             found = wal.read(directory, wal.load(directory), self._stored)
         else:
@@ -180,7 +180,7 @@ class LmdbStore(StoredLog):
         try:
             # LMDB keeps the handles only if the transaction that opened them commits.
             with self._env.begin(write=True) as txn:
-                return {name: self._env.open_db(name, txn=txn, create=False) for name in layout.DATABASES}
+                return {name: self._env.open_db(name, txn=txn, create=False) for name in layout.databases_in(txn.get)}
         except lmdb.Error as error:
             raise StoreError(f"{self.directory} holds an LMDB environment that is not a lanyinglog log") from error
 
@@ -221,12 +221,12 @@ class LmdbStore(StoredLog):
         """
         try:
             self._wal_file = BlockFile(wal.open_file(self.directory), wal.WAL_BYTES)
-            self._format = layout.FORMAT_WITH_WAL
+            self._needs_wal = True
             at, number = self._write_again()
         except (OSError, StorageFull) as error:
             if isinstance(error, OSError) and error.errno not in FULL:
                 raise StoreError(f"{self.directory} can't be used: {error}") from error
-            self._format = layout.FORMAT_VERSION
+            self._needs_wal = False
             if self._state != self._stored:
                 self._fold(self._with_unfolded(Writes()))
             return
@@ -270,12 +270,13 @@ class LmdbStore(StoredLog):
             raise StorageFull(f"the disk of {self.directory} is full: its wal could not be written")
 
     def write(self, writes: Writes) -> None:
-        if (writes.checkpoint or writes.trim) and (not self._has_capacity or self.room.bytes < self.room.copy_bytes):
+        copies_pages = writes.checkpoint or writes.trim or writes.splice
+        if copies_pages and (not self._has_capacity or self.room.bytes < self.room.copy_bytes):
             super().write(Writes())  # LMDB reuses the pages that a transaction frees only after the next one
         super().write(writes)
 
     def fold(self) -> None:
-        self._format = layout.FORMAT_VERSION
+        self._needs_wal = False
         super().fold()
 
     def erase(self) -> erasure.ErasureSteps:
@@ -354,11 +355,15 @@ class LmdbStore(StoredLog):
             is_allocated = self._prepare(pages, writes)
             self._eraser.note_transaction(pages, is_plain=is_plain)
             with self._env.begin(write=True) as txn:
-                after = change(Tables(self.directory, txn, self._databases))._replace(transaction=txn.id())
+                databases = self._databases
+                if layout.BLOCKS not in databases:  # the log is of an earlier release
+                    databases = databases | {layout.BLOCKS: self._env.open_db(layout.BLOCKS, txn=txn)}
+                after = change(Tables(self.directory, txn, databases))._replace(transaction=txn.id())
                 # The state changes each time, so a sync happens each time: LMDB skips it if no page has changed.
-                meta = self._databases[layout.META]
+                meta, version = databases[layout.META], layout.format_of(after, has_wal=self._needs_wal)
                 txn.put(layout.STATE_KEY, layout.encode_state(after), db=meta)
-                txn.put(layout.FORMAT_KEY, layout.encode_format(self._format), db=meta)
+                txn.put(layout.FORMAT_KEY, layout.encode_format(version), db=meta)
+            self._databases = databases
             self._flush_meta_page()
             self.check_file()
             self._stored = after
@@ -560,8 +565,9 @@ def _extend_file(data: str, env: lmdb.Environment) -> None:
 def _check_counts(directory: str, state: LogState, counts: Mapping[bytes, int]) -> None:
     """Compares the number of keys in each database with the state, to notice a missing subtree or an old one."""
     for name, wanted in layout.expected_counts(state).items():
-        if counts[name] != wanted:
-            raise StoreError(f"{directory} is damaged: it has {counts[name]} {name.decode()}, its state says {wanted}")
+        count = counts.get(name, 0)
+        if count != wanted:
+            raise StoreError(f"{directory} is damaged: it has {count} {name.decode()}, its state says {wanted}")
 
 
 def _describe(identity: Identity) -> str:

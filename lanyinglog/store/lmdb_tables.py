@@ -14,9 +14,10 @@ import lmdb
 
 from lanyinglog.errors import StoreError
 from lanyinglog.store import layout, table_rows
-from lanyinglog.store.state import LogState
+from lanyinglog.store.blocks import BLOCK_EXTRA_BYTES
+from lanyinglog.store.state import Compacted, LogState
 from lanyinglog.store.table_rows import TableSize
-from lanyinglog.store.types import Checkpoint, Entry, RepairedEntry, Trim, Writes
+from lanyinglog.store.types import Checkpoint, Entry, RepairedEntry, Splice, Trim, Writes
 
 Pair = tuple[bytes, bytes]
 
@@ -107,6 +108,15 @@ def put_writes(tables: Tables, writes: Writes, state: LogState, after: LogState)
         after = _put_checkpoint(tables, writes.checkpoint, after)
     if writes.trim is not None:
         after = _put_trim(tables, writes.trim, state, after)
+    splice = writes.splice
+    if writes.trim is not None:
+        assert splice is None, "a trim and a splice may each be based on blocks that the other replaces"
+        splice = writes.trim.splice
+    if splice is not None:
+        after = after._replace(compacted=_put_splice(tables, splice, state, after.base_seq))
+    assert after.blocks_end >= after.base_seq, f"blocks up to {after.blocks_end}, and the base at {after.base_seq}"
+    if writes.cleaned is not None:
+        tables.put(layout.META, layout.CLEANED_KEY, layout.seal(layout.CLEANED_KEY, writes.cleaned))
     if writes.stage is not None:
         if writes.stage.restart:
             tables.clear(layout.STAGED)
@@ -114,6 +124,10 @@ def put_writes(tables: Tables, writes: Writes, state: LogState, after: LogState)
     if writes.install is not None:
         tables.clear(layout.ARRIVALS)
         append_entries(tables, layout.ARRIVALS, writes.install)
+        if writes.stage is not None and writes.stage.has_blocks:
+            assert after.blocks_end >= writes.stage.head.last_seq, "the blocks of a snapshot come before its last part"
+        else:
+            after = after._replace(compacted=None)
     return after
 
 
@@ -154,6 +168,41 @@ def _put_trim(tables: Tables, trim: Trim, state: LogState, after: LogState) -> L
     gone = sum(tables.delete(layout.POSTINGS, layout.posting_key(*posting)) for posting in trim.postings)
     base_rows = _put_state(tables, layout.BASE, trim.rows, after.base_rows)
     return after._replace(postings=after.postings - gone, base_rows=base_rows)
+
+
+def _put_splice(tables: Tables, splice: Splice, before: LogState, base_seq: int) -> Compacted | None:
+    """Replaces blocks in a log that had the state ``before``, and now has its base at ``base_seq``. Returns what
+    describes its blocks afterwards.
+    """
+    compacted = before.compacted or Compacted(before.start, before.base_seq)
+    assert compacted.start.seq <= splice.after <= compacted.last_seq, f"blocks after {splice.after} join {compacted}"
+    last_key = layout.index_key(splice.last_seq)
+    old = []
+    for key, value in tables.items(layout.BLOCKS, behind=layout.index_key(splice.after)):
+        if key > last_key:
+            break
+        old.append((key, len(value)))
+    for key, _ in old:
+        tables.delete(layout.BLOCKS, key)
+    if splice.last_seq >= compacted.last_seq:
+        tables.append(layout.BLOCKS, splice.blocks)  # which leaves full leaves
+    else:
+        for key, value in splice.blocks:
+            tables.put(layout.BLOCKS, key, value)
+    if splice.peer_applied is not None:
+        tables.delete(layout.META, layout.CLEANED_KEY)  # the peer may have cleaned less than this node
+    added = sum(len(value) + BLOCK_EXTRA_BYTES for _, value in splice.blocks)
+    removed = sum(size + BLOCK_EXTRA_BYTES for _, size in old)
+    compacted = Compacted(
+        start=splice.start or compacted.start,
+        last_seq=max(compacted.last_seq, splice.last_seq),
+        blocks=tables.count(layout.BLOCKS),
+        bytes=max(0, compacted.bytes + added - removed),
+        peer_applied=max(compacted.peer_applied, splice.peer_applied or 0),
+    )
+    if compacted.start.seq == compacted.last_seq == base_seq:
+        return None
+    return compacted
 
 
 def _put_state(tables: Tables, table: bytes, rows: Mapping[bytes, bytes | None], count: int) -> int:

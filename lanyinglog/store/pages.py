@@ -114,13 +114,13 @@ class PageFile:
             yield from self._walk(tree.child(at), start, edge if at < edge else 0, depth - 1)
 
     def _overflow_ends(self, leaf: _TreePage) -> Iterator[UsedPage]:
-        """Yields the overflow page of each value in ``leaf`` that takes exactly one. Longer values need no erasure,
+        """Yields the overflow page of each value in ``leaf`` that takes a part of one. Longer values need no erasure,
         because LMDB clears the last of several pages before it fills them.
         """
         content = leaf.page.content
         for offset in leaf.offsets:
             size, flags, key_bytes = NODE.unpack_from(content, offset)
-            if flags & _IS_LARGE and size <= self.page_bytes - HEADER_BYTES:
+            if flags & _IS_LARGE and size < self.page_bytes - HEADER_BYTES:
                 (number,) = NUMBER.unpack_from(content, offset + NODE.size + key_bytes)
                 yield UsedPage(number, self._overflow(number, size), HEADER_BYTES + size, self.page_bytes)
 

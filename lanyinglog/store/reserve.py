@@ -176,6 +176,9 @@ def pages_at_most(writes: Writes, page_bytes: int, tree_pages: Callable[[bytes],
         pages += of_postings(checkpoint.postings)
     if writes.trim is not None:
         pages += of_rows(layout.BASE, writes.trim.rows.items()) + of_postings(writes.trim.postings)
+    splice = writes.splice if writes.trim is None else writes.trim.splice
+    if splice is not None:
+        pages += sum(2 + len(value) // page_bytes for _, value in splice.blocks)
     if writes.stage is not None:
         pages += of_rows(layout.STAGED, writes.stage.rows)
     return pages + _of_entries(writes.install or (), page_bytes)

@@ -5,7 +5,7 @@ When it is complete, one small transaction sets `LogState.installing`. That is t
 
 The rest needs no other node, and resumes after a restart. First the old content is deleted, a part in each transaction.
 Then the staged rows become the rows of both the state and the base, and the two entries become the log. Term and vote
-are in the `LogState`, and do not change.
+are in the `LogState`, and do not change. The blocks stay if the snapshot has some, because those have continued them.
 
 As long as all rows are still staged, the old content is being deleted. So the tables themselves record the progress.
 """
@@ -37,7 +37,8 @@ def take_step(tables: Tables, state: LogState, *, keys_max: int) -> LogState:
     assert state.installing and state.staging is not None
     left = tables.count(layout.STAGED)
     if left == state.staging.rows:
-        old = ((table, item) for table in _OLD for item in tables.items(table))
+        emptied = _OLD if state.compacted is not None else (*_OLD, layout.BLOCKS)
+        old = ((table, item) for table in emptied for item in tables.items(table))
         gone = list(_some(old, keys_max))
         for table, (key, _) in gone:
             tables.delete(table, key)

@@ -10,6 +10,7 @@ Invariants, asserted by `advance`. A violation is a bug in the caller, and nothi
 3. The log never begins after the applied index, it keeps two entries, and its start never moves back.
 4. A snapshot replaces the log only when it is complete, and only if it goes beyond everything committed here.
 5. Records continue without a gap up to ``applied``. Their seqs have no gaps (P2), and their messages' timestamps rise.
+6. Blocks cover the seqs from the log's start to the base, or beyond it.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from lanyinglog.store.types import (
+    Boundary,
     Checkpoint,
     Entry,
     EntryRecord,
@@ -29,6 +31,20 @@ from lanyinglog.store.types import (
     Writes,
     entry_crc,
 )
+
+
+class Compacted(NamedTuple):
+    """A log's ``blocks``, which take ``bytes`` and cover the seqs after ``start``, up to ``last_seq``.
+
+    That is the base's last seq, or a later one once the blocks of a snapshot have begun to arrive. Blocks from other
+    nodes lack only messages that were hidden or trimmed up to the entry ``peer_applied``.
+    """
+
+    start: Boundary
+    last_seq: int
+    blocks: int = 0
+    bytes: int = 0
+    peer_applied: int = 0
 
 
 class LogState(NamedTuple):
@@ -59,6 +75,23 @@ class LogState(NamedTuple):
     staged_rows: int = 0
     installing: bool = False
     transaction: int = 0
+    compacted: Compacted | None = None
+
+    @property
+    def start(self) -> Boundary:
+        """The end of what the log's own limits have removed. The store has every readable message after it."""
+        if self.compacted is None:
+            return Boundary(self.base_seq, self.first - 1, self.base_timestamp)
+        return self.compacted.start
+
+    @property
+    def blocks_end(self) -> int:
+        """The seq after which the next block would begin."""
+        return self.base_seq if self.compacted is None else self.compacted.last_seq
+
+    @property
+    def peer_applied(self) -> int:
+        return 0 if self.compacted is None else self.compacted.peer_applied
 
     @property
     def base(self) -> SnapshotHead:
@@ -66,7 +99,7 @@ class LogState(NamedTuple):
 
 
 def advance(state: LogState, writes: Writes) -> LogState:
-    """The state after ``writes``. Only the store can fill in the counts of rows and postings."""
+    """The state after ``writes``. Only the store can fill in the counts of rows and postings, and ``compacted``."""
     assert not state.installing, "a snapshot is being installed"
     applied_before = state.applied
     last = state.last
@@ -142,6 +175,7 @@ def installed(state: LogState) -> LogState:
         base_timestamp=head.last_timestamp,
         base_rows=head.rows,
         joined=state.joined,
+        compacted=state.compacted,
     )
 
 

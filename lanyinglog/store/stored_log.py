@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from itertools import islice
 
 from msgspec import structs
@@ -28,8 +28,9 @@ from lanyinglog.store.layout import Damaged
 from lanyinglog.store.lmdb_tables import Pair, Tables, put_writes, sizes_after
 from lanyinglog.store.record_search import find_seq, find_time
 from lanyinglog.store.state import LogState, advance
+from lanyinglog.store.stored_blocks import StoredBlocks
 from lanyinglog.store.table_rows import TableSize
-from lanyinglog.store.types import Entry, EntryRecord, HardState, Room, SnapshotHead, Writes
+from lanyinglog.store.types import Boundary, Entry, EntryRecord, HardState, Room, SnapshotHead, Writes
 from lanyinglog.store.wal import ENTRIES_MAX, Wal
 
 EntryViews = Callable[[int], tuple[EntryRecord, memoryview]]
@@ -48,6 +49,8 @@ class StoredLog(ABC):
     """The store's free space, as of the last transaction."""
     owed_bytes = 0
     """What the log has accepted and will write later. The next transaction preallocates it, if the disk allows."""
+    splices = 0
+    """How many writes have had a `Writes.splice` since the store was opened."""
     _stored: LogState
     _state: LogState
     _wal: Wal | None = None
@@ -120,6 +123,8 @@ class StoredLog(ABC):
         stored = self._stored
         self._transact(lambda tables: put_writes(tables, writes, stored, advance(stored, writes)), writes)
         self._folded()
+        if writes.splice is not None:
+            self.splices += 1
 
     def _folded(self) -> None:
         self._state = self._stored
@@ -174,6 +179,40 @@ class StoredLog(ABC):
         """Whether a snapshot is replacing the log. Until that is done, also after a restart, only `install_step` may be
         called."""
         return self._state.installing
+
+    # -------------------------------------------------------------------------------------------------------- blocks
+    def start(self) -> Boundary:
+        """The end of what the log's own limits have removed. The messages up to the base follow it in `blocks`."""
+        return self._state.start
+
+    def has_blocks(self) -> bool:
+        return self._state.compacted is not None
+
+    def blocks_end(self) -> int:
+        """The seq after which the next block would begin."""
+        return self._state.blocks_end
+
+    def block_bytes(self) -> int:
+        compacted = self._state.compacted
+        return 0 if compacted is None else compacted.bytes
+
+    def peer_applied(self) -> int:
+        """The entry that must be applied before the blocks are read (`Compacted`), or 0."""
+        return self._state.peer_applied
+
+    @contextmanager
+    def blocks(self) -> Iterator[StoredBlocks]:
+        """Reads blocks in one short transaction."""
+        with self._reading() as tables:
+            yield StoredBlocks(tables)
+
+    def cleaned(self) -> bytes | None:
+        """The last `Writes.cleaned`. None if it is missing or damaged, or if blocks have come from a peer since."""
+        with self._reading() as tables:
+            value = tables.get(layout.META, layout.CLEANED_KEY)
+        with suppress(Damaged):
+            return value and layout.unseal(layout.CLEANED_KEY, value)
+        return None
 
     # ------------------------------------------------------------------------------------------------------- entries
     def entry(self, index: int) -> Entry:

@@ -1,13 +1,14 @@
 """The value types that a store writes and returns (`stored_log`).
 
-A Raft entry is stored once, and holds its messages: the Raft log *is* the message log. Everything else is small derived
-state, written together with the applied index.
+A Raft entry is stored once, and holds its messages: the Raft log *is* the message log, until old entries are compacted
+into `blocks`. Everything else is small derived state, written together with the applied index.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import google_crc32c
 import msgspec
@@ -94,6 +95,30 @@ BLOCK_ENTRIES = 64
 """Entries in one block of the topic index. Small blocks let readers skip more, and large ones need fewer postings."""
 
 
+class Boundary(NamedTuple):
+    """A place in a log, after the message ``seq``. The messages up to there are in the entries up to the index
+    ``entry``, and not younger than ``timestamp`` (ns).
+    """
+
+    seq: int
+    entry: int
+    timestamp: int
+
+
+@dataclass(frozen=True, slots=True)
+class Splice:
+    """Replaces the blocks that end after the seq ``after`` and up to ``last_seq`` by ``blocks``, as keys and values.
+
+    With ``start``, the log begins there from now on. Blocks from another node come with ``peer_applied``.
+    """
+
+    after: int
+    last_seq: int
+    blocks: Sequence[tuple[bytes, bytes]] = ()
+    start: Boundary | None = None
+    peer_applied: int | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class Trim:
     """Makes the log begin at entry ``first``. Entries and records below it are removed, and the *base* becomes the
@@ -101,7 +126,7 @@ class Trim:
 
     ``rows`` has the changed rows of the base's tables, and ``postings`` those of the removed entries. ``last_seq`` and
     ``last_timestamp`` (ns) are those of the newest message before ``first``. ``first`` is at most the applied index,
-    and two entries stay.
+    and two entries stay. ``splice`` has the blocks with the messages of the removed entries that remain readable.
     """
 
     first: int
@@ -109,6 +134,7 @@ class Trim:
     last_timestamp: int
     rows: Mapping[bytes, bytes | None] = field(default_factory=dict)
     postings: Sequence[tuple[int, int]] = ()
+    splice: Splice | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,11 +150,12 @@ class SnapshotHead:
 @dataclass(frozen=True, slots=True)
 class Stage:
     """A part of a snapshot from another node, stored until the snapshot is complete. ``restart`` first removes the
-    parts of another snapshot."""
+    parts of another snapshot. One that ``has_blocks`` continues this node's blocks, and any other removes them."""
 
     head: SnapshotHead
     rows: Sequence[tuple[bytes, bytes]]
     restart: bool = False
+    has_blocks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +189,7 @@ class Writes(msgspec.Struct, frozen=True):
     - ``install``: the staged snapshot is complete. It replaces the log, together with these first two entries. Until
       `StoredLog.install_step` has finished, the store does nothing else.
     - ``repairs`` replace damaged values. If more is damaged than these, `write` raises `StoreError`.
+    - ``splice`` changes blocks, in a write without a trim. ``cleaned`` is the row of the cleaner (`StoredLog.cleaned`).
     """
 
     truncate_from: int | None = None
@@ -174,6 +202,13 @@ class Writes(msgspec.Struct, frozen=True):
     install: Sequence[Entry] | None = None
     repairs: Sequence[RepairedEntry] = ()
     rejoins: bool = False
+    splice: Splice | None = None
+    cleaned: bytes | None = None
+
+    @property
+    def changes_blocks(self) -> bool:
+        """Whether it has work of the cleaner, or blocks from another node."""
+        return self.splice is not None or self.cleaned is not None
 
     @property
     def only_grows(self) -> bool:
@@ -187,4 +222,6 @@ class Writes(msgspec.Struct, frozen=True):
             or self.stage is not None
             or self.install is not None
             or self.repairs
+            or self.splice is not None
+            or self.cleaned is not None
         )

@@ -10,6 +10,7 @@ These are checked:
 - the newest small entries, which may still be in the WAL
 - entries: no gaps, header and command by their CRC32C, terms that never fall
 - records: no gaps, seqs without gaps, rising timestamps
+- blocks: no holes, and each by its CRC32C
 - every row and posting, and that commit and applied index are inside the log
 """
 
@@ -44,8 +45,8 @@ _SENT_BY_OTHERS: Final = (signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One piece of damage that `verify` has found. ``kind`` is pages, meta, wal, entry, record, row, posting, base row
-    or crash. ``index`` is the entry's, if it is about one.
+    """One piece of damage that `verify` has found. ``kind`` is pages, meta, wal, entry, record, row, posting, base
+    row, block or crash. ``index`` is the entry's, if it is about one.
     """
 
     kind: str
@@ -55,9 +56,10 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The result of `verify`. ``entries``, ``records``, ``rows`` and ``postings`` count the intact ones; ``messages``
-    and ``last_seq`` are those of the intact records. ``counts`` has the number of problems of each kind, and
-    ``problems`` lists the first of them. Values that could not be read are None. If ``installing``, the node was
+    """The result of `verify`. ``entries``, ``records``, ``rows`` and ``postings`` count the intact ones, as does
+    ``blocks``. ``messages`` and ``last_seq`` are those of the intact records and blocks. ``counts`` has the number of
+    problems of each kind, and ``problems`` lists the first of them.
+    Values that could not be read are None. If ``installing``, the node was
     stopped during a snapshot installation. It resumes at its next start, and until then there is no log to check.
     """
 
@@ -80,6 +82,7 @@ class Report:
     rows: int
     postings: int
     base_rows: int = 0
+    blocks: int = 0
     installing: bool = False
     counts: dict[str, int] = field(default_factory=dict)
     problems: tuple[Problem, ...] = ()

@@ -28,6 +28,7 @@ import lmdb.verify
 
 from lanyinglog.errors import CorruptEntry, StoreError
 from lanyinglog.store import layout, wal
+from lanyinglog.store.blocks import Block
 from lanyinglog.store.layout import Damaged
 from lanyinglog.store.meta_pages import find_problem
 from lanyinglog.store.state import LogState, StoredStart, at_base, discontinuity, follow
@@ -46,7 +47,8 @@ class Phase(IntEnum):
     ROWS = 4
     POSTINGS = 5
     BASE = 6
-    DONE = 7
+    BLOCKS = 7
+    DONE = 8
 
 
 class Cell(IntEnum):
@@ -62,6 +64,7 @@ class Cell(IntEnum):
     ROWS = 7
     POSTINGS = 8
     BASE_ROWS = 9
+    BLOCKS = 10
 
 
 class ScanPosition:
@@ -100,6 +103,7 @@ class Scan:
             Phase.ROWS: partial(self._walk_keys, layout.ROWS, "row", Cell.ROWS, layout.unseal),
             Phase.POSTINGS: self._walk_postings,
             Phase.BASE: partial(self._walk_keys, layout.BASE, "base row", Cell.BASE_ROWS, layout.unseal),
+            Phase.BLOCKS: self._walk_blocks,
         }
         cells = self._cells
         if cells[Cell.PHASE] > Phase.META:
@@ -135,7 +139,9 @@ class Scan:
                 lock=False,
                 lib_version=layout.LMDB_VERSION,
             )
-            self._databases = {name: self._env.open_db(name, create=False) for name in layout.DATABASES}
+            with self._env.begin() as txn:
+                names = layout.databases_in(txn.get)
+            self._databases = {name: self._env.open_db(name, create=False) for name in names}
             self._txn = self._env.begin()
             get = partial(self._txn.get, db=self._databases[layout.META])
             whose, self._state, has_wal = layout.read_meta(self._directory, get, self._txn.id())
@@ -242,6 +248,23 @@ class Scan:
 
         self._walk_keys(layout.POSTINGS, "posting", Cell.POSTINGS, check)
 
+    def _walk_blocks(self) -> None:
+        cells, state = self._cells, self._state
+        covered = state.start.seq
+
+        def check(key: bytes, value: bytes) -> None:
+            nonlocal covered
+            after, covered = covered, int.from_bytes(key)
+            block = Block(key, value)
+            if self._trusted and block.after != after:
+                raise Damaged(f"begins after seq {block.after}, and the one before it ends at {after}")
+            cells[Cell.MESSAGES] += sum(run.messages for run in block.runs() if run.last_seq <= state.base_seq)
+
+        if layout.BLOCKS in self._databases:
+            self._walk_keys(layout.BLOCKS, "block", Cell.BLOCKS, check)
+        if self._trusted and covered != state.blocks_end:
+            self._report("block", None, f"the blocks end at seq {covered}, the state says {state.blocks_end}")
+
     def _walk_keys(self, name: bytes, kind: str, cell: Cell, check: Callable[[bytes, bytes], object]) -> None:
         """Runs ``check`` on each key and value of the database ``name``, counts the intact ones, and reports the
         others.
@@ -253,7 +276,7 @@ class Scan:
         try:
             cursor = self._txn.cursor(db=self._databases[name])
             for _, (key, value) in zip(range(self._count(name)), cursor, strict=False):
-                message = f"{kind} {key.hex() if kind == 'posting' else repr(key)}"
+                message = f"{kind} {key.hex() if kind in ('posting', 'block') else repr(key)}"
                 try:
                     check(key, value)
                     self._cells[cell] += 1
@@ -279,6 +302,8 @@ class Scan:
         return value
 
     def _count(self, name: bytes) -> int:
+        if name not in self._databases:
+            return 0
         return int(self._txn.stat(self._databases[name])["entries"])
 
     def _renew(self) -> None:

@@ -6,7 +6,7 @@ import random
 from typing import Any
 
 from lanyinglog.log import indexer, page, stored_reads, tail, tail_index
-from lanyinglog.log.topic_index import hidden_count, index, merge, search, search_cache, segment
+from lanyinglog.log.topic_index import hidden_postings, index, merge, search, search_cache, segment
 from simulator.plan import Plan
 
 POLL_TIMEOUTS = 1.0
@@ -42,7 +42,7 @@ def index_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
         (index, "MERGE_SHARE", choose((0, 4))),
         (index, "BUILD_POSTINGS_MAX", choose((7, 1_000))),
         (index, "BUILD_ENTRIES_MAX", choose((9, 1_000))),
-        (hidden_count, "PREFIXES_MAX", choose((1, 64))),
+        (hidden_postings, "PREFIXES_MAX", choose((1, 64))),
         (stored_reads, "WORK_MAX", choose((1, 100, 4_096))),
         (stored_reads, "_SCAN_ENTRIES", choose((2, 64))),
         (tail, "HOT_ENTRIES_MAX", choose((4, 24, 4_096))),

@@ -13,6 +13,7 @@ from lanyinglog.cli.terminal import output
 from lanyinglog.format.retention_rules import Rules
 from lanyinglog.format.routes import MAIN
 from lanyinglog.format.tables import AGES_TABLE
+from lanyinglog.log.cleaner import clean_all
 from lanyinglog.log.tables.applied import AppliedTables
 from lanyinglog.log.topic_index.listing import LogView
 from lanyinglog.log.topic_index.topic_count import LogCounts
@@ -45,7 +46,7 @@ def replay(directory: Path, identity: Identity, commit: int, *, with_topics: boo
     store = LmdbStore.open(directory, log=identity.log, node=identity.node, cluster=identity.cluster, create=False)
     try:
         machine, recent = state_at(store, commit)
-        first_seq = max(machine.log_start.first_seq, store.base().last_seq + 1)
+        first_seq = max(machine.log_start.first_seq, store.start().seq + 1)
         found = {
             "first_seq": first_seq,
             "last_seq": machine.last_seq,
@@ -53,7 +54,7 @@ def replay(directory: Path, identity: Identity, commit: int, *, with_topics: boo
             "producers": len(machine.producers),
         }
         if with_topics:
-            bounds, counts = (store.bounds()[0], machine.applied, first_seq, machine.last_seq), LogCounts()
+            bounds, counts = (store.start().entry + 1, machine.applied, first_seq, machine.last_seq), LogCounts()
             for _ in counts.update(LogView(store, (), recent, *bounds, machine.purges.purged)):
                 pass
             found["topics"] = counts.topics.count
@@ -76,11 +77,11 @@ def state_at(store: LmdbStore, commit: int) -> tuple[StateMachine, dict[int, Seq
 
 
 def finish_trim(store: LmdbStore, commit: int) -> None:
-    """Deletes from a copy the entries that retention has passed. A node does that a few at a time, and a leader waits
-    for its followers, so it may still have had them.
+    """Deletes from a copy the entries that retention or compaction has passed, and cleans its blocks. A node does that
+    a few at a time, and a leader waits for its followers, so it may still have had them.
     """
     machine, _ = state_at(store, commit)
-    if machine.log_start.first_index <= store.bounds()[0]:
+    if machine.retained.first_entry <= store.bounds()[0] and not store.has_blocks():
         return
     hard = replace(store.hard_state(), commit=commit)
     store.write(Writes(hard_state=hard, checkpoint=machine.take_checkpoint()))
@@ -89,6 +90,7 @@ def finish_trim(store: LmdbStore, commit: int) -> None:
         store.write(Writes(trim=trim))
     if trimmer.damage is not None:
         raise trimmer.damage
+    clean_all(store, machine.retained)
 
 
 def print_summary(

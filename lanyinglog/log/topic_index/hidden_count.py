@@ -1,7 +1,10 @@
-"""Counts the messages that a log still stores, but hides because they are purged or have expired.
+"""Counts the seqs of a log whose messages are purged or have expired, whether or not they are erased yet.
 
-It keeps a count for each segment of the index. A purge or a change of the rules' filters is rare, and makes it count
-all segments again. A watermark moves each minute, so for that it reads only what the watermark has passed.
+Those are the seqs that have no readable message. So it keeps two counts for each segment of the index: of its messages,
+and of the hidden ones among them.
+
+A purge or a change of the rules' filters is rare, and makes it count the hidden ones of all segments again. A watermark
+moves each minute, so for that it reads only what the watermark has passed.
 """
 
 from __future__ import annotations
@@ -9,23 +12,25 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from lanyinglog.format.topics import key_prefixes
-from lanyinglog.log.topic_index.index import gaps_between, stored_runs
-from lanyinglog.log.topic_index.listing import LogView, indexed
+from lanyinglog.log.topic_index.entry_runs import stored_runs
+from lanyinglog.log.topic_index.hidden_postings import hidden_prefixes
+from lanyinglog.log.topic_index.index import gaps_between
+from lanyinglog.log.topic_index.listing import LogView, Seqs, indexed
 from lanyinglog.log.topic_index.segment import PAGE_ITEMS, IndexSegment, SegmentHead
 from lanyinglog.log.topic_index.time_slices import Steps
 from lanyinglog.machine.purge import Purged
 
-PREFIXES_MAX = 64
-"""With more purge filters than this, one pass over a segment is faster than a seek for each."""
 ENTRY_COST = 16
 """A message takes about this many times as long to count in its entry as in a segment."""
 
 
 class _SegmentCount(NamedTuple):
-    """The hidden ``messages`` of one segment from ``first_seq`` on, as of ``purged``."""
+    """The hidden ``messages`` among the ``total`` of one segment from ``first_seq`` on, as of ``purged``."""
 
     messages: int
+    total: int
+    postings: int
+    """Those of the segment, which has fewer after it was cleaned."""
     first_seq: int
     purged: Purged
 
@@ -44,25 +49,32 @@ class HiddenCount:
         segments = view.segments_from(view.first_seq)
         for head in self._counted.keys() - {segment.head for segment in segments}:
             del self._counted[head]
-        messages = 0
+        readable = 0
         for segment in segments:
-            messages += yield from self._update_segment(view, segment)
-        for subtotals, work in view.unindexed(view.hidden):
-            messages += sum(count for _, count, _, _, _ in subtotals)
+            readable += yield from self._update_segment(view, segment)
+        for subtotals, work in view.unindexed(view.visible):
+            readable += sum(count for _, count, _, _, _ in subtotals)
             yield work
-        return messages
+        return max(0, view.last_seq + 1 - view.first_seq - readable)
 
     def _update_segment(self, view: LogView, segment: IndexSegment) -> Steps[int]:
+        """Returns how many messages of ``segment`` can be read."""
         head = segment.head
         first_seq = max(view.first_seq, head.first_seq)
         before = self._counted.get(head)
         messages = None
-        if before is not None and before.first_seq == first_seq and has_same_filters(before.purged, view.purged):
-            messages = yield from _count_again(view, before, head.last_seq)
+        if before is not None and (before.first_seq, before.postings) == (first_seq, segment.postings):
+            total = before.total
+            if has_same_filters(before.purged, view.purged):
+                messages = yield from _count_again(view, before, head.last_seq)
+        elif first_seq > view.store.base().last_seq:  # nothing of it is compacted, so it has every seq
+            total = head.last_seq + 1 - first_seq
+        else:
+            total = yield from _count_indexed(segment, lambda topic: range(first_seq, head.last_seq + 1), [""])
         if messages is None:
-            messages = yield from _count_indexed(view, segment)
-        self._counted[head] = _SegmentCount(messages, first_seq, view.purged)
-        return messages
+            messages = yield from _count_indexed(segment, view.hidden, hidden_prefixes(view.purged, head.first_seq))
+        self._counted[head] = _SegmentCount(messages, total, segment.postings, first_seq, view.purged)
+        return total - messages
 
 
 def has_same_filters(before: Purged, after: Purged) -> bool:
@@ -74,7 +86,7 @@ def has_same_filters(before: Purged, after: Purged) -> bool:
 
 def _count_again(view: LogView, before: _SegmentCount, last_seq: int) -> Steps[int | None]:
     """Adds to ``before`` what the watermarks have passed since, up to ``last_seq``, by reading those entries. Returns
-    None if the segment is faster, or if the entries were trimmed meanwhile.
+    None if the segment is faster, or if the entries are trimmed or compacted.
     """
     pairs = zip(before.purged.rules, view.purged.rules, strict=True)
     moves = [range(old.watermark + 1, new.watermark + 1) for old, new in pairs if new.watermark > old.watermark]
@@ -103,15 +115,10 @@ def _union(ranges: Sequence[range], first: int, last: int) -> list[range]:
     return list(gaps_between(gaps_between(ranges, first, last), first, last))
 
 
-def _count_indexed(view: LogView, segment: IndexSegment) -> Steps[int]:
-    purged = view.purged
-    prefixes = [""]
-    if len(purged.filters) <= PREFIXES_MAX:
-        expired = [rule.topics for rule in purged.rules if rule.watermark >= segment.head.first_seq]
-        prefixes = key_prefixes([*purged.filters, *expired])
+def _count_indexed(segment: IndexSegment, seqs: Seqs, prefixes: Sequence[str]) -> Steps[int]:
     messages = 0
     for prefix in prefixes:
-        for subtotals, _ in indexed(segment, view.hidden, prefix):
+        for subtotals, _ in indexed(segment, seqs, prefix):
             messages += sum(count for _, count, _, _, _ in subtotals)
             yield PAGE_ITEMS
     return messages

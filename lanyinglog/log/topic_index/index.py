@@ -5,7 +5,8 @@ crash loses, or a disk damages, is built again. Building is not part of any writ
 
 Invariants
 
-1. A segment has exactly the runs of its entries. It covers only entries whose records are on disk.
+1. A segment has exactly the runs of its entries, except that it may lack hidden runs of compacted ones. It covers only
+   entries whose records are on disk, or that were compacted.
 2. Segments do not overlap. Entries between them are *gaps*, which readers scan. So the index decides how fast a read
    is, and never what it returns.
 3. `segments` is replaced, never changed, and a removed file stays readable. So readers need no lock.
@@ -18,6 +19,8 @@ from contextlib import suppress
 from functools import partial
 
 from lanyinglog.errors import CorruptEntry
+from lanyinglog.log.topic_index.entry_runs import runs_of, start_of_entry
+from lanyinglog.log.topic_index.hidden_postings import SegmentCleaning
 from lanyinglog.log.topic_index.merge import choose_merge, merged
 from lanyinglog.log.topic_index.search_cache import SearchCache
 from lanyinglog.log.topic_index.segment import (
@@ -30,8 +33,8 @@ from lanyinglog.log.topic_index.segment import (
     numbers_of,
 )
 from lanyinglog.log.topic_index.time_slices import SLICE_POSTINGS, Steps, advance
-from lanyinglog.machine.state_machine import locate_runs
 from lanyinglog.machine.state_part import RunLocation
+from lanyinglog.store.blocks import CorruptBlock
 from lanyinglog.store.stored_log import StoredLog
 
 RecentRuns = Mapping[int, Sequence[RunLocation]]
@@ -42,9 +45,6 @@ BUILD_ENTRIES_MAX = 16_384
 """A segment that is built from the disk ends at the entry that reaches one of these."""
 MERGE_SHARE = 4
 """Postings merged for each new one. Each is merged about three times, so merges keep up with any load."""
-ENTRY_POSTINGS = 16
-POSTING_BYTES = 2_048
-"""Reading an entry counts as this many postings of work, and one more for this many of its bytes."""
 
 
 def gaps_between(covered: Iterable[range], first: int, last: int) -> Iterator[range]:
@@ -59,14 +59,6 @@ def gaps_between(covered: Iterable[range], first: int, last: int) -> Iterator[ra
 
 def entries_of(segment: IndexSegment) -> range:
     return range(segment.head.first_index, segment.head.last_index + 1)
-
-
-def stored_runs(store: StoredLog, index: int) -> tuple[Sequence[RunLocation], int]:
-    """The runs of a stored entry, and the work of reading them. `KeyError` if it was trimmed, or `CorruptEntry`."""
-    record = store.record(index)
-    command = store.entry(index).command if record.count else b""
-    runs = locate_runs(command, record)
-    return runs, len(runs) + ENTRY_POSTINGS + len(command) // POSTING_BYTES
 
 
 class TopicIndex:
@@ -89,6 +81,9 @@ class TopicIndex:
         """How many segments were dropped as damaged since this index was opened."""
         self.wants_cut = False
         """Set it to have the oldest segment rewritten without the topics of trimmed entries. `step` resets it."""
+        self.damaged_block: CorruptBlock | None = None
+        """No gap is indexed until the caller has had this block repaired, and resets this."""
+        self.cleaning = SegmentCleaning()
         self._open()
 
     @property
@@ -106,13 +101,18 @@ class TopicIndex:
         """The last entry in a segment, or 0."""
         return self._segments[-1].head.last_index if self._segments else 0
 
+    @property
+    def first_index(self) -> int:
+        """The first entry of which the log may have messages."""
+        return self._store.start().entry + 1
+
     def has_trimmed(self, first: int) -> bool:
         """Whether a segment has entries before ``first``."""
         return any(segment.head.first_index < first for segment in self._segments[:1])
 
     def gaps(self) -> list[range]:
         """The stored and applied entries that no segment covers."""
-        return list(gaps_between(map(entries_of, self.segments), self._store.bounds()[0], self._store.applied()))
+        return list(gaps_between(map(entries_of, self.segments), self.first_index, self._store.applied()))
 
     def _open(self) -> None:
         """Opens the segment files that are whole and of this log, and removes all others. A crash during a merge can
@@ -131,12 +131,29 @@ class TopicIndex:
         with suppress(SegmentDamaged, OSError, KeyError, CorruptEntry):
             segment = IndexSegment(self._files.open(name))
             head = segment.head
-            if head.name == name and head == self._head(head.first_index, head.first_seq, head.last_index):
+            if head.name == name and self._is_of_this_log(head):
                 return segment
         return None
 
+    def _is_of_this_log(self, head: SegmentHead) -> bool:
+        if head.last_index >= self._store.bounds()[0]:
+            return head == self._head(head.first_index, head.first_seq, head.last_index)
+        if head.last_index < self.first_index:
+            return False
+        # The record is gone. But the runs around the segment's end must fall on the same sides by seq, index and time.
+        with self._store.blocks() as blocks:
+            runs = blocks.readable(max(head.last_seq, blocks.state.start.seq + 1)).runs()
+        inside = [run for run in runs if run.last_seq <= head.last_seq]
+        return all(run.entry <= head.last_index for run in inside) and all(
+            run.entry > head.last_index and run.timestamp > head.last_timestamp for run in runs[len(inside) :]
+        )
+
     def _head(self, first_index: int, first_seq: int, last_index: int) -> SegmentHead:
-        last = self._store.record(last_index)
+        try:
+            last = self._store.record(last_index)
+        except KeyError:  # it was compacted
+            end = start_of_entry(self._store, last_index + 1)
+            return SegmentHead(first_index, last_index, first_seq, end.seq, end.timestamp, 0)
         last_seq = last.first_seq + last.count - 1
         return SegmentHead(first_index, last_index, first_seq, last_seq, last.timestamp, last.end_bytes)
 
@@ -145,7 +162,7 @@ class TopicIndex:
         """Indexes what is new among ``recent``, and does a slice of a merge or of a gap. Returns whether there may be
         more to do. Raises `OSError` if a file can't be written, and can be called again afterwards.
         """
-        first, stored = self._store.bounds()[0], self._store.applied()
+        first, stored = self.first_index, self._store.applied()
         self.rebuilt += sum(segment.damaged for segment in self._segments)
         self._replace(
             [segment for segment in self._segments if segment.damaged or segment.head.last_index < first], None
@@ -162,16 +179,21 @@ class TopicIndex:
         )
         if inputs:
             self._merges.append((inputs, self._guarded(self._merge(inputs))))
-        if self.wants_cut and self.has_trimmed(first) and self._segments[0] not in merging:
+        self.wants_cut = self.wants_cut and self.has_trimmed(first)
+        if self.wants_cut and self._segments[0] not in merging:
             # At the bottom of the stack, because it may take as long as the largest merge.
             self._merges.insert(0, (self._segments[:1], self._guarded(self._cut(self._segments[0], first))))
             self.wants_cut = False
+        if not self._merges and self._backfill is None:
+            due = self.cleaning.next_due(self.segments)
+            if due is not None:
+                self._merges.append(([due], self._guarded(self._clean(due))))
         if self._merges:
             merge = self._merges.pop()
             if advance(merge[1], budget) is None:
                 self._merges.append(merge)
             return True
-        if self._backfill is None and (gaps := self._open_gaps(first, stored)):
+        if self._backfill is None and self.damaged_block is None and (gaps := self._open_gaps(first, stored)):
             entries = gaps[-1][:BUILD_ENTRIES_MAX]
             self._backfill = entries, self._guarded(self._build(entries, {}))
         backfill, self._backfill = self._backfill, None
@@ -187,6 +209,8 @@ class TopicIndex:
         """Ends ``steps`` early if what they read is trimmed or damaged. The next step plans anew."""
         try:
             yield from steps
+        except CorruptBlock as damage:
+            self.damaged_block = damage
         except CorruptEntry as damage:
             self.unreadable[int(damage.hint or 0)] = damage
         except (KeyError, SegmentDamaged):
@@ -194,16 +218,24 @@ class TopicIndex:
 
     def _build(self, entries: range, recent: RecentRuns) -> Steps[None]:
         """Adds a segment for ``entries``, or for the first of them if they have to be read from the disk."""
-        first_seq = self._store.record(entries[0]).first_seq
+        first_seq = start_of_entry(self._store, entries[0]).seq + 1
         postings: list[bytes] = []
-        for index in entries:
-            runs, work = (recent[index], len(recent[index])) if recent else stored_runs(self._store, index)
+        if recent:
+            found: Iterable[tuple[int, Sequence[RunLocation], int]] = (
+                (index, recent[index], len(recent[index])) for index in entries
+            )
+        else:
+            found = runs_of(self._store, entries)
+        last_index = entries[-1]
+        for index, runs, work in found:
+            if index > last_index:
+                break
             postings += encode_postings(index, runs)
             yield work
             if not recent and len(postings) >= BUILD_POSTINGS_MAX:
-                break
+                last_index = index  # it may go on in the next block
         postings.sort()
-        segment = yield from self._write(self._head(entries[0], first_seq, index), [postings])
+        segment = yield from self._write(self._head(entries[0], first_seq, last_index), [postings])
         self._replace((), segment)
 
     def _merge(self, inputs: Sequence[IndexSegment]) -> Steps[None]:
@@ -213,10 +245,19 @@ class TopicIndex:
 
     def _cut(self, old: IndexSegment, first: int) -> Steps[None]:
         """Replaces ``old`` by a segment that begins at entry ``first``. The name of a topic may be personal data."""
-        head = old.head._replace(first_index=first, first_seq=self._store.record(first).first_seq)
+        head = old.head._replace(first_index=first, first_seq=start_of_entry(self._store, first).seq + 1)
         kept = ([posting for posting in leaf if numbers_of(posting)[1] >= first] for leaf in old.leaves())
         for work in self._rewrite([old], head, kept):
             yield max(work, PAGE_ITEMS // 2)  # a page that was read for nothing is work too
+
+    def _clean(self, old: IndexSegment) -> Steps[None]:
+        """Replaces ``old`` by a segment without the hidden runs of compacted entries, if it has any."""
+        cleaning, goal = self.cleaning, self.cleaning.goal
+        assert goal is not None
+        if (yield from goal.has_hidden(old)):
+            for work in self._rewrite([old], old.head, map(goal.without_hidden, old.leaves())):
+                yield max(work, PAGE_ITEMS)
+        cleaning.note_clean([segment for segment in self._segments if segment.head == old.head], goal)
 
     def _rewrite(self, inputs: Sequence[IndexSegment], head: SegmentHead, chunks: Iterable[list[bytes]]) -> Steps[None]:
         segment = yield from self._write(head, chunks)
@@ -242,4 +283,5 @@ class TopicIndex:
         kept = [segment for segment in (*self._segments, new) if segment is not None and segment not in old]
         self._segments = tuple(sorted(kept, key=lambda segment: segment.head.first_index))
         for segment in old:
-            self._files.remove(segment.head.name)
+            if new is None or segment.head.name != new.head.name:
+                self._files.remove(segment.head.name)

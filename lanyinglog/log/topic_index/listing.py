@@ -9,11 +9,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 
 from lanyinglog.format.results import TopicStat
 from lanyinglog.format.topics import key_prefixes, matcher
-from lanyinglog.log.topic_index.index import RecentRuns, entries_of, gaps_between, stored_runs
+from lanyinglog.log.topic_index.entry_runs import runs_of
+from lanyinglog.log.topic_index.index import RecentRuns, entries_of, gaps_between
 from lanyinglog.log.topic_index.segment import PAGE_ITEMS, IndexSegment, key_after, numbers_of, split_item, topic_of
 from lanyinglog.log.topic_index.time_slices import Steps
 from lanyinglog.machine.purge import Purged
@@ -53,14 +56,11 @@ class LogView:
         """For each entry in a gap, from ``first_index`` on: its runs that count, and the work of finding them."""
         covered = map(entries_of, self.segments)
         for gap in gaps_between(covered, max(first_index, self.first_index), self.last_index):
-            for index in gap:
-                runs = self.recent.get(index, ())
-                work = len(runs) + 1
-                if index not in self.recent:
-                    try:
-                        runs, work = stored_runs(self.store, index)
-                    except KeyError:
-                        continue  # trimmed meanwhile
+            first_recent = min(max(gap.start, next(iter(self.recent), gap.stop)), gap.stop)
+            in_memory = (
+                (index, self.recent[index], len(self.recent[index]) + 1) for index in range(first_recent, gap.stop)
+            )
+            for index, runs, work in chain(runs_of(self.store, range(gap.start, first_recent)), in_memory):
                 found = [
                     (topic, count, stop - start, seq + count - 1, index)
                     for topic, seq, _, count, start, stop in runs
@@ -172,6 +172,17 @@ def _timestamp(view: LogView, index: int, seq: int) -> int:
     if index in view.recent:
         _, first_seq, timestamp, *_ = view.recent[index][0]
     else:
-        record = view.store.record(index)
-        first_seq, timestamp = record.first_seq, record.timestamp
+        first_seq, timestamp = _stored_start(view.store, index, seq)
     return timestamp + seq - first_seq
+
+
+def _stored_start(store: StoredLog, index: int, seq: int) -> tuple[int, int]:
+    """The first seq and timestamp of the entry ``index``, or if that is compacted, of its run with ``seq``."""
+    with suppress(KeyError):
+        record = store.record(index)
+        return record.first_seq, record.timestamp
+    with store.blocks() as blocks:
+        run = blocks.readable(seq).run_with(seq)
+    if run is None:
+        raise KeyError(seq)
+    return run.first_seq, run.timestamp

@@ -1,0 +1,101 @@
+"""The leader's choice of when to compact, and how far (`machine.compaction`). It has no clock and no task.
+
+It compacts the entries up to the newest hidden message, but leaves those of the last hour to followers, edges and
+archivers. When space is short, it requests all that is due.
+
+A limit on bytes must not remove readable messages while hidden ones take the space. So before each trim by that limit,
+this node carries out one request, if anything was hidden since the last.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from lanyinglog.log.cleaner import Cleaner
+from lanyinglog.log.trimmer import Trimmer
+from lanyinglog.machine.compaction import Compact
+from lanyinglog.machine.state_machine import StateMachine
+from lanyinglog.store.record_search import first_where
+from lanyinglog.store.types import EntryRecord
+
+RECENT_S = 3_600.0
+INTERVAL_S = 60.0
+"""The least time between two proposals that are no requests."""
+
+
+class CompactionPlan:
+    """Plans for the log of ``machine``. ``record`` looks up an applied entry, and may raise `CorruptEntry`."""
+
+    def __init__(
+        self, machine: StateMachine, trimmer: Trimmer, cleaner: Cleaner, record: Callable[[int], EntryRecord]
+    ) -> None:
+        self._machine = machine
+        self._trimmer = trimmer
+        self._cleaner = cleaner
+        self._record = record
+        self._due_at = -math.inf
+        self._may_trim = False  # whether a request was made since the last trim by bytes
+        self.suspends_byte_limit = False
+        """Whether the limit on bytes has to wait for a request, as of the last `proposal`."""
+
+    def proposal(self, now: float, wall_ns: int, *, is_full: bool) -> Compact | None:
+        """The command that is due, or None. ``is_full`` says whether any node's disk is."""
+        compaction = self._machine.compaction
+        self.suspends_byte_limit = False
+        if not compaction.hidden_at:
+            return None
+        limit = self._machine.log_start.retention.bytes
+        is_over_limit = limit is not None and self._trimmer.bytes_kept > limit
+        if not is_over_limit:
+            self._may_trim = False
+        has_news = compaction.hidden_at > compaction.requested_at
+        if has_news and (is_full or (is_over_limit and not self._may_trim)):
+            request = self.request()
+            self._may_trim = self.suspends_byte_limit = True
+            return request
+        self.suspends_byte_limit = is_over_limit and self._is_under_way
+        if now < self._due_at:
+            return None
+        first_index = self._first_to_keep(self._is_recent(now, wall_ns))
+        if first_index <= self._first_entry:
+            return None
+        self._due_at = now + INTERVAL_S
+        return Compact(first_index)
+
+    def note_trim(self) -> None:
+        """Notes that a trim was proposed."""
+        if not self.suspends_byte_limit:
+            self._may_trim = False
+
+    def request(self) -> Compact:
+        """The command that has all hidden messages removed at once."""
+        return Compact(self._first_to_keep(lambda record: False), is_request=True)
+
+    @property
+    def _is_under_way(self) -> bool:
+        """Whether this node is carrying out a request. One that can't go on must not let the disk fill up."""
+        if self._trimmer.damage is not None or self._trimmer.lacks_room or self._cleaner.damage is not None:
+            return False
+        return self._cleaner.cleaned.requested_at < self._machine.compaction.requested_at
+
+    @property
+    def _first_entry(self) -> int:
+        return max(self._machine.retained.first_entry, self._trimmer.base.applied + 1)
+
+    def _is_recent(self, now: float, wall_ns: int) -> Callable[[EntryRecord], bool]:
+        cutoff_ns = wall_ns - RECENT_S * 1e9
+        aged_seq = self._trimmer.arrivals.last_seq_before(now - RECENT_S)
+        return lambda record: record.timestamp >= cutoff_ns and record.first_seq + record.count - 1 > aged_seq
+
+    def _first_to_keep(self, is_recent: Callable[[EntryRecord], bool]) -> int:
+        """The first entry that is recent, or comes after all hidden messages."""
+        machine, first = self._machine, self._first_entry
+
+        def stays(record: EntryRecord) -> bool:
+            return record.first_seq > machine.compaction.hidden_seq or is_recent(record)
+
+        if first >= machine.applied or stays(self._record(first)):
+            return min(first, machine.applied)
+        # Two entries have to stay: the last applied one, and that of the command.
+        return first_where(self._record, first, machine.applied - 1, stays)
