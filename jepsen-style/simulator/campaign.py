@@ -14,6 +14,7 @@ from typing import Any
 from simulator.defects import (  # noqa: F401  # they register themselves
     DEFECTS,
     access,
+    compaction,
     conditional_writes,
     delivery,
     edges,

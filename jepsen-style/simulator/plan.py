@@ -181,6 +181,11 @@ class Plan:
     """Whether the run ends with `final_checks.elections` and `final_checks.bad_disks`."""
 
     @property
+    def compacts(self) -> bool:
+        """Whether messages are hidden, so that nodes compact their entries."""
+        return self.purges or self.rules
+
+    @property
     def changes_members(self) -> bool:
         """Whether nodes are added or removed."""
         return bool({"member_add", "member_remove"} & self.rates.keys())

@@ -41,12 +41,14 @@ from simulator.environment import Environment
 from simulator.final_checks import convergence
 from simulator.final_checks.bad_disks import BadDisks
 from simulator.final_checks.elections import ElectionScenarios
+from simulator.final_checks.erasure import compact_and_check
 from simulator.final_checks.index_repair import wait_until_indexed
 from simulator.final_checks.liveness import LIVE_WITHIN, LivenessChecker
 from simulator.final_checks.mqtt_cut_off import cut_off_a_node
 from simulator.final_checks.zone_failover import ZoneFailover
 from simulator.history import Violation
 from simulator.nemesis.backup_restore import BackupRestore
+from simulator.nemesis.compaction import CompactionFaults, compaction_limits
 from simulator.nemesis.edge_faults import EdgeFaults
 from simulator.nemesis.faults import Nemesis
 from simulator.nemesis.index_faults import IndexFaults
@@ -148,6 +150,7 @@ class World:
             self._visitors.start()
         if self.env.plan.edges:
             self._edge_faults.begin()
+        CompactionFaults(self.cluster).begin()
 
     def finish(self) -> None:
         """Heals all faults, and runs the final checks."""
@@ -242,6 +245,8 @@ class World:
         if plan.changes_members:
             liveness.within("the members are known", self._members.settle)
         liveness.within("damage is repaired", liveness.damage_repaired)
+        if plan.compacts:
+            compact_and_check(self.cluster, liveness)
         liveness.within("all nodes have the same log", liveness.logs_match)
         if plan.tokens:
             self._tokens.check_at_end(liveness.healthy_nodes(), LIVE_WITHIN)
@@ -319,6 +324,7 @@ def _scaled_limits(env: Environment) -> Iterator[None]:
         (applied_tables, "PAGE_BYTES", 80 if plan.seed % 10 < 5 or plan.on_trio else applied_tables.PAGE_BYTES),
         (row_age, "UNSEEN_JUMP_S_MAX", 0),  # a day would hide every mistake with the simulated jumps
         *index_limits(plan),
+        *compaction_limits(plan),
         *conditional_writers.small_limits(plan),
         *mqtt_devices.small_limits(plan),
         *(application.replacements(env) if plan.on_trio else ()),

@@ -8,6 +8,7 @@ import structlog
 import trio
 
 from lanyinglog.errors import StoreError
+from lanyinglog.log.applier import Applier
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.topic_index.hidden_postings import CleaningGoal
 from lanyinglog.log.topic_index.index import TopicIndex
@@ -25,6 +26,10 @@ CLEAN_S = 3_600.0
 """How often segments are rewritten without the runs that were erased, unless a compaction was requested."""
 
 log = structlog.get_logger()
+
+
+def cleaning_goal(applier: Applier, store: StoredLog) -> CleaningGoal:
+    return CleaningGoal(applier.trimmer.retained.purged, applier.cleaner.cleaned, store.base().last_seq)
 
 
 async def keep_indexed(index: TopicIndex, driver: Driver, store: StoredLog) -> None:
@@ -47,8 +52,7 @@ async def keep_indexed(index: TopicIndex, driver: Driver, store: StoredLog) -> N
         is_requested = applier.cleaner.cleaned.requested_at > index.cleaning.requested_at
         is_due = store.has_blocks() and trio.current_time() >= clean_at
         if index.cleaning.goal is None and (is_requested or is_due):
-            purged, cleaned = applier.trimmer.retained.purged, applier.cleaner.cleaned
-            index.cleaning.goal = CleaningGoal(purged, cleaned, store.base().last_seq)
+            index.cleaning.goal = cleaning_goal(applier, store)
             index.wants_cut, has_work, clean_at = True, True, trio.current_time() + CLEAN_S
         state = index.first_index, store.applied(), len(index.unreadable)
         has_work = has_work or state != seen or index.has_damage or index.cleaning.goal is not None

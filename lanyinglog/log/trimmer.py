@@ -128,6 +128,12 @@ class Trimmer:
         """The seq of the oldest message that the log has. After a snapshot it may be later than the last trim says."""
         return max(self._machine.log_start.first_seq, self._stored_first_seq)
 
+    def trimmed_at(self) -> int | None:
+        """The applied index, unless the store begins later than the applied trims say, as it may after a snapshot."""
+        if self._machine.log_start.first_seq < self._stored_first_seq:
+            return None
+        return self._machine.applied
+
     @property
     def awaits_peer_state(self) -> bool:
         """Whether the blocks can't be read yet, because they lack messages that later entries hide or trim."""

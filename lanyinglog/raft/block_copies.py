@@ -24,7 +24,7 @@ BlockEvent = tuple[RepairEvent, range, str | None]
 """What has happened, the seqs of the block, and the node whose copy was used."""
 
 
-def copy_blocks(store: StoredLog, fetch: FetchBlocks, bytes_max: int, *, trimmed_at: int | None = None) -> Blocks:
+def copy_blocks(store: StoredLog, fetch: FetchBlocks, bytes_max: int, *, trimmed_at: int | None) -> Blocks:
     """The answer to ``fetch``, of about ``bytes_max``. Raises `CorruptBlock`.
 
     Seqs before the log's start are sent as a gap if the entry ``trimmed_at`` is known to explain that.

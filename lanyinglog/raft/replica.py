@@ -146,6 +146,8 @@ class Replica:
         self.repair = Repair(store)
         self.block_repair = BlockRepair(store)
         self._store = store
+        self.trimmed_at: Callable[[], int | None] = lambda: None
+        """An entry by which the log was trimmed as far as the store is, or None if the caller knows none."""
         self.joining: Joining | None = None
         if newcomer:
             self._begin_joining(
@@ -172,7 +174,7 @@ class Replica:
 
     def detach(self) -> None:
         """Drops the cached entries and the reference to the caller's state machine, after `installed`."""
-        del self._apply
+        del self._apply, self.trimmed_at
         self.journal.drop_cache()
 
     # These properties are read many times for each entry, and `attrgetter` saves a Python call.
@@ -292,22 +294,13 @@ class Replica:
         """Sends ``to`` the blocks that it requests, for a snapshot or a repair."""
         try:
             if self.leads and to in self.guard.peers and self.guard.is_behind(to):
-                copy = self.source.answer_blocks(to, fetch, now, trimmed_at=self._all_trims_at())
+                copy = self.source.answer_blocks(to, fetch, now, trimmed_at=self.trimmed_at())
             else:
-                copy = copy_blocks(self._store, fetch, CHUNK_BYTES)
+                copy = copy_blocks(self._store, fetch, CHUNK_BYTES, trimmed_at=self.trimmed_at())
         except CorruptBlock as damage:
             self.block_repair.want(damage)
             copy = Blocks(fetch.term, fetch.after, 0)
         self.send(to, copy)
-
-    def _all_trims_at(self) -> int | None:
-        """The applied index of a leader that has applied all trims of earlier terms, or else None. After a snapshot,
-        its log may begin later than the trims that it has applied say.
-        """
-        applied = self.engine.applied
-        if applied >= self.journal.first_index and self.journal.term(applied) == self.engine.term:
-            return applied
-        return None
 
     def held_index(self, now: float) -> int | None:
         """The furthest index to which the log can be trimmed without hurting followers, or None for no limit."""

@@ -103,6 +103,7 @@ class CommittedLog:
         self._batch_of: dict[bytes, tuple[SentBatch, int]] = {}  # payload -> batch and offset in it
         self._newest: dict[str, int] = {}  # client -> ordinal of its newest visible batch
         self._purges: list[tuple[int, str, int]] = []  # entry index, filter, and the last seq before it
+        self._trims: list[tuple[int, int]] = []  # entry index, and the first seq after it
         self.expired_by: dict[int, int] = {}
         """For each seq that a rule has expired, the index of that entry (`checkers.rules`)."""
         self._state_checksums = StateChecksumAudit()
@@ -197,6 +198,10 @@ class CommittedLog:
             for index, pattern, last_seq in self._purges
         )
 
+    def first_seq_as_of(self, applied: int) -> int:
+        """The first seq of the log after the entry ``applied``."""
+        return max([self._oldest_restored, *(seq for index, seq in self._trims if index <= applied)])
+
     def _check_trim(self, node: NodeView) -> None:
         """The first node applies a trim: the log may not grow at its beginning, and must keep enough."""
         machine, limit = node.core.applier.machine, self._env.plan.keep_messages
@@ -206,6 +211,7 @@ class CommittedLog:
             detail = f"the log begins at seq {machine.log_start.first_seq}, but it began at {self.first_seq}"
             raise Violation("retention", detail, ("node", node.name))
         self.first_seq = machine.log_start.first_seq
+        self._trims.append((len(self.entries), self.first_seq))
         self._env.count("trim")
         kept = len(self.messages) + 1 - self.first_seq
         if limit is not None and self._env.plan.keep_age_s is None and kept < limit:
@@ -268,6 +274,7 @@ class CommittedLog:
         self.entries, self.messages, self._index_of = list(prefix.entries), list(prefix.messages), list(prefix.index_of)
         self.first_seq, self._oldest_restored = first_seq, oldest_seq
         self._purges = [purge for purge in self._purges if purge[0] <= len(self.entries)]
+        self._trims = [trim for trim in self._trims if trim[0] <= len(self.entries)]
         self._newest.clear()
         for batch in self.batches():
             batch.first_seq = batch.timestamp = 0

@@ -5,7 +5,7 @@ drawn at random, and each is put to the disk and to memory, wherever the node ha
 
 | rule | meaning |
 |---|---|
-| index equals scan | forward reads, the last N messages, topic listings and counts are those of the scan |
+| index equals scan | forward reads, the last N messages, times, topic listings and counts are those of the scan |
 """
 
 from __future__ import annotations
@@ -67,6 +67,8 @@ class Scan:
         first_index = committed_log.index_of(first_seq) if is_retained else applied + 1
         for entry in committed_log.entries[first_index - 1 : applied]:
             for topic, seq, timestamp, count, start, stop in entry.applied.runs:
+                if seq < first_seq:  # a trim among blocks may leave the hidden rest of an entry
+                    continue
                 if committed_log.is_purged(topic, seq, applied=applied):
                     self.purged_messages += count
                 else:
@@ -104,10 +106,12 @@ class Scan:
 
 def check_index(node: IndexedNode, committed_log: CommittedLog, rng: random.Random, *, questions: int) -> None:
     """Compares the answers of ``node``, which must be running and not installing a snapshot, with a scan."""
+    if node.core.applier.trimmer.awaits_peer_state:  # it serves no reads from its disk
+        return
     try:
         _Audit(node, committed_log, rng).run(questions)
     except CorruptEntry:
-        if not node.disk.damaged:
+        if not node.disk.damaged and not node.disk.has_damaged_blocks:
             raise
 
 
@@ -154,6 +158,7 @@ class _Audit:
         self._purged = applier.machine.purges.purged
         self._first_seq = applier.trimmer.first_seq
         self._scan = Scan(committed_log, first_seq=self._first_seq, applied=applier.machine.applied)
+        self._messages = committed_log.messages
         self._history = History(node.store, node.index)
         stored = committed_log.entries[max(1, node.store.applied()) - 1].applied.record
         self._stored_seq = stored.first_seq + stored.count - 1
@@ -170,6 +175,8 @@ class _Audit:
                     self._check_read(source, filters, first_seq, last_seq)
                     self._check_last(source, filters, first_seq, last_seq)
                     self._check_page_back(source, filters, first_seq, last_seq)
+        if self._first_seq <= self._stored_seq and self._node.store.has_blocks():
+            self._check_time()
         self._check_listing()
         self._check_counts()
 
@@ -227,6 +234,14 @@ class _Audit:
         has_more = any(run.first_seq <= page.end for run in runs)
         what = f"the page of {filters} up to seq {last} in {type(source).__name__}"
         _compare(self._node, what, (found, page.has_more), (expected, has_more))
+
+    def _check_time(self) -> None:
+        """A time may resolve to a lower seq than that of its message, but only across hidden ones."""
+        message = self._messages[self._rng.randint(self._first_seq, self._stored_seq) - 1]
+        found = self._history.seq_at_time(message.timestamp) or 0
+        between = self._scan.runs([">"], after=found - 1, through=message.seq - 1)
+        if found > message.seq or (found >= self._first_seq and between):
+            raise _violation(self._node, f"the time of seq {message.seq} resolves to {found}")
 
     def _check_listing(self) -> None:
         rng, node = self._rng, self._node

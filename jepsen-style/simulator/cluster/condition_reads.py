@@ -60,7 +60,7 @@ class ConditionReads:
             else:
                 History(node.store, node.index).read(page, in_memory=tail.first_seq)
         except CorruptEntry as damage:
-            if not core.want_repair(damage):
+            if not core.want_repair(damage) and not node.disk.has_damaged_blocks:
                 raise
             return Busy("a damaged entry is being repaired")
         return None

@@ -24,6 +24,7 @@ from lanyinglog.log.core import LogCore
 from lanyinglog.log.driver import WRITES_A_TURN_MAX
 from lanyinglog.log.hooks import CoreHooks
 from lanyinglog.log.identity import LogIdentity
+from lanyinglog.log.indexer import cleaning_goal
 from lanyinglog.log.loop import Loop, Ready
 from lanyinglog.log.scrub import Scrub
 from lanyinglog.log.topic_index.index import TopicIndex
@@ -238,10 +239,15 @@ class Node:
         """Does a step of `keep_indexed`. It leaves damaged entries to the scrub."""
         has_work = False
         if not self.installing and not self.core.storage_full:
+            applier, cleaning = self.core.applier, self.index.cleaning
+            if cleaning.goal is None and applier.cleaner.cleaned.requested_at > cleaning.requested_at:
+                cleaning.goal = cleaning_goal(applier, self.store)
+                self.index.wants_cut = True
             with suppress(OSError):
                 has_work = self.index.step(self.core.applier.tail.runs_after(self.index.last_index))
             if not has_work:
                 self.index.unreadable.clear()
+                self.index.damaged_block = None
         self._index_later(has_work=has_work)
 
     def begin_scrub(self) -> None:
@@ -608,6 +614,10 @@ class Node:
             values.append(f"checkpoint={writes.checkpoint.applied}")
         if writes.trim is not None:
             values.append(f"trim={writes.trim.first}")
+        if writes.splice is not None:
+            values.append(f"splice={writes.splice.after + 1} to {writes.splice.last_seq}")
+        if writes.cleaned is not None:
+            values.append("cleaned")
         if writes.joined:
             values.append("joined")
         if writes.rejoins:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from lanyinglog.errors import CorruptEntry, LanyingError, NoLeader, Trimmed
+from lanyinglog.errors import Busy, CorruptEntry, LanyingError, NoLeader, Trimmed
 from lanyinglog.format.batch import BatchView, parse_batch, with_owner
 from lanyinglog.format.lineage import SEQ_MAX, Lineage, shared_with
 from lanyinglog.format.owners import token_owner
@@ -229,11 +229,14 @@ class SessionServerStub:
         )
         if hot and core.applier.tail.holds(after + 1):
             core.applier.tail.read(page)
+        elif core.applier.trimmer.awaits_peer_state:
+            self._end(subscription, Busy("this node is catching up with the log"))
+            return
         else:
             try:
                 History(self._node.store, self._node.index).read(page)
             except CorruptEntry as damage:
-                if not core.want_repair(damage):
+                if not core.want_repair(damage) and not self._node.disk.has_damaged_blocks:
                     raise
                 self._node.wake()
                 subscription.reading = True

@@ -56,6 +56,7 @@ class Disk:
         """While this is set, no write returns."""
         self.damaged: set[int] = set()
         """Entries with flipped bits, in themselves or in their records."""
+        self.has_damaged_blocks = False
         self.repaired = 0
         self.just_repaired = False
         """Whether the last transaction repaired an entry. A reader may have hit the damage while it was running."""

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 from lanyinglog.errors import ProtocolError
 from lanyinglog.log.identity import LogIdentity
-from lanyinglog.raft.messages import Chunk, FetchChunk, Offer, PeerMessage, from_parts, to_parts
+from lanyinglog.raft.messages import Blocks, Chunk, FetchBlocks, FetchChunk, Offer, PeerMessage, from_parts, to_parts
 from simulator.environment import Environment
 
 REDIAL_S = 0.1
@@ -130,7 +130,7 @@ class Network:
             self.env.scheduler.at(again, self._arrive, link, link.generation, message)
         if (
             plan.repeated_parts
-            and isinstance(message, (Offer, FetchChunk, Chunk))
+            and isinstance(message, (Offer, FetchChunk, Chunk, FetchBlocks, Blocks))
             and rng.random() < plan.repeated_parts
         ):
             self.counts["repeated"] += 1

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from lanyinglog.errors import Busy, CorruptEntry
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
+from simulator.checkers.blocks import check_blocks
 from simulator.checkers.tables import TABLES, TableAudit
 from simulator.checkers.topic_index import check_index, check_reader
 from simulator.cluster.cluster import Cluster
@@ -58,6 +59,9 @@ class NodeAudits:
     def _check_index(self, node: Node) -> None:
         self._env.count("index checked")
         check_index(node, self._cluster.committed_log, self._rng, questions=1 + self._env.plan.index_faults)
+        if node.store.has_blocks():
+            self._env.count("blocks checked")
+            check_blocks(node, self._cluster.committed_log)
 
     def _check_index_and_reader(self, node: Node) -> None:
         if isinstance(node, TrioNode) and self._rng.random() < 0.5:
