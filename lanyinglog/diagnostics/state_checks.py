@@ -25,6 +25,7 @@ _PARTS = {
     "groups": "consumer groups",
     "producers": "producers",
     "rules": "retention rules",
+    "compacted": "compacted messages",
 }
 _AGAIN = "run doctor again"
 
@@ -120,4 +121,4 @@ async def _ask_state(servers: Servers, report: NodeReport, index: int) -> StateC
     if report.address is None:
         raise ConnectionLost("its address is not known")
     result = await ask_at(servers, report.address, "state_checksum", index=index)
-    return StateChecksum(*(result.get(field, 0) for field in StateChecksum._fields))  # 0.11 sends no ``rules``
+    return StateChecksum(*(result.get(field, 0) for field in StateChecksum._fields))  # 0.11 lacks the last two

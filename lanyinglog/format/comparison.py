@@ -45,6 +45,7 @@ class StateChecksum(NamedTuple):
     groups: int = 0
     producers: int = 0
     rules: int = 0
+    compacted: int = 0
 
 
 class Difference(NamedTuple):

@@ -1,8 +1,8 @@
 """Checksums of the state as of one entry, by which `doctor` finds a difference whose cause retention has removed.
 
-They cover the last seq, the rows of tables, the consumer groups, the producers and the retention rules. Those depend
-only on the applied entries: not on a node's checkpoints, trims, snapshots or release. So a release may encode one of
-these rows differently only from a new feature level on.
+They cover the last seq, the rows of tables, the consumer groups, the producers, the retention rules, and a sample of
+the compacted messages (`log.message_sample`). Those depend only on the applied entries: not on a node's checkpoints,
+trims, snapshots or release. So a release may encode one of these rows differently only from a new feature level on.
 
 When the entry has been applied, the node begins a read transaction, and copies the changes that the disk may lack. It
 then reads in short slices, while the log goes on. Nothing is written.
@@ -13,15 +13,17 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from itertools import chain
 
 import trio
 
-from lanyinglog.errors import Busy, StoreError
+from lanyinglog.errors import Busy, CorruptEntry, StoreError
 from lanyinglog.format.batch import crc32c
 from lanyinglog.format.comparison import STATE_READ_S_MAX, StateChecksum
 from lanyinglog.log.applier import Applier
 from lanyinglog.log.disk_reads import DiskReads
 from lanyinglog.log.driver import Driver
+from lanyinglog.log.message_sample import MessageSample
 from lanyinglog.machine.parts import GROUPS_PART, PRODUCERS_PART
 from lanyinglog.store.lmdb_tables import Tables
 from lanyinglog.store.row_sums import partial_sums
@@ -45,7 +47,7 @@ def is_replaced(applier: Applier, store: StoredLog) -> bool:
 
 class StateScan:
     """Computes the checksums of the state that ``applier`` has now, in slices. ``tables`` is a `StoredLog.long_read`
-    that has just begun.
+    that has just begun. It raises `Busy` while the node catches up, or if a message is damaged.
     """
 
     def __init__(self, applier: Applier, tables: Tables) -> None:
@@ -55,9 +57,12 @@ class StateScan:
         changes.update((GROUPS_PART + key, row) for key, row in machine.groups.changes().items())
         changes.update((PRODUCERS_PART + key, row) for key, row in machine.producers.changes().items())
         self.applier = applier
-        self._steps = _steps(tables, changes)
+        sample = MessageSample(applier, tables)
+        if not sample.is_complete:
+            raise Busy("this node is catching up with the log")
+        self._steps = chain(_steps(tables, changes), (("compacted", number) for number in sample.checksums()))
         self._applied, self._last_seq = machine.applied, machine.last_seq
-        self._sums = dict.fromkeys(_PREFIXES, 0)
+        self._sums = dict.fromkeys((*_PREFIXES, "compacted"), 0)
         if machine.rules.rules:  # without any, the checksum is 0, as at a node that knows no rules
             self._sums["rules"] = crc32c(machine.rules.encode())
         self.result: StateChecksum | None = None
@@ -68,13 +73,19 @@ class StateScan:
         thread.
         """
         began = time.thread_time()
+        try:
+            self._add_slice(is_late)
+        except CorruptEntry as damage:
+            # A retry after a repair would find the steps ended, and this transaction still shows the damage.
+            raise Busy(f"this node can't read its log: {damage.message}") from damage
+        self.slice_cpu_s = time.thread_time() - began
+
+    def _add_slice(self, is_late: Callable[[], bool]) -> None:
         for count, (part, number) in enumerate(self._steps, start=1):
             self._sums[part] = (self._sums[part] + number) % _MODULUS
             if count == SLICE_STEPS_MAX or is_late():
-                break
-        else:
-            self.result = StateChecksum(self._applied, self._last_seq, **self._sums)
-        self.slice_cpu_s = time.thread_time() - began
+                return
+        self.result = StateChecksum(self._applied, self._last_seq, **self._sums)
 
 
 def _steps(tables: Tables, changes: dict[bytes, bytes | None]) -> Iterator[tuple[str, int]]:
@@ -117,7 +128,7 @@ class StateChecksums:
         def observe() -> None:
             nonlocal scan
             if applier.machine.applied == index:
-                with suppress(StoreError):  # `at` reports it; here it would stop the node
+                with suppress(Busy, CorruptEntry, StoreError):  # `at` reports it; here it would stop the node
                     scan = StateScan(applier, stack.enter_context(self._store.long_read()))
             if applier.machine.applied >= index:
                 reached.set()

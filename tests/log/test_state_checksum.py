@@ -22,7 +22,7 @@ from lanyinglog.machine.groups import encode_change
 from lanyinglog.machine.rules import RuleChange
 
 pytestmark = pytest.mark.trio
-AGREE = "agree in the last seq, tables, consumer groups, producers, retention rules"
+AGREE = "agree in the last seq, tables, consumer groups, producers, retention rules, compacted messages"
 
 
 @pytest.fixture(autouse=True)

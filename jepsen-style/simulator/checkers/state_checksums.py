@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from lanyinglog.errors import Busy, CorruptEntry
 from lanyinglog.format.comparison import StateChecksum
 from lanyinglog.log.state_checksum import StateScan, is_replaced
 from simulator.checkers.node_view import NodeView
@@ -21,10 +22,13 @@ class StateChecksumAudit:
         index = applier.machine.applied
         if index % ENTRIES_APART or is_replaced(applier, node.store):
             return
-        with node.store.long_read() as tables:
-            scan = StateScan(applier, tables)
-            while scan.result is None:
-                scan.read_slice()
+        try:
+            with node.store.long_read() as tables:
+                scan = StateScan(applier, tables)
+                while scan.result is None:
+                    scan.read_slice()
+        except (Busy, CorruptEntry):  # it is catching up, or has met damage
+            return
         name, expected = self._first.setdefault((history, index), (node.name, scan.result))
         if scan.result != expected:
             detail = f"{node.name} has {scan.result}, but {name} had {expected}"

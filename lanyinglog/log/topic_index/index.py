@@ -230,6 +230,8 @@ class TopicIndex:
         for index, runs, work in found:
             if index > last_index:
                 break
+            if runs and runs[0][1] < first_seq:  # memory still has runs that compaction has left out
+                runs = [run for run in runs if run[1] >= first_seq]
             postings += encode_postings(index, runs)
             yield work
             if not recent and len(postings) >= BUILD_POSTINGS_MAX:
