@@ -41,6 +41,8 @@ class TopicRule(NamedTuple):
     """A removed rule has the age of the rule around it, and stays until it makes no difference."""
     moved_at: int = 0
     """The index of the entry that last moved the watermark."""
+    is_default: bool = False
+    """Whether the log began with it, and no user has set or removed it since (`format.default_rules`)."""
 
 
 class Expiry(NamedTuple):

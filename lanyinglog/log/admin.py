@@ -15,6 +15,7 @@ import trio
 
 from lanyinglog.errors import BadRequest, Busy, ConfigError, CorruptEntry, HandoverFailed, NotLeader, StoreError
 from lanyinglog.format.comparison import RangeChecksum
+from lanyinglog.format.default_rules import listed_rules
 from lanyinglog.format.results import Stored
 from lanyinglog.format.retention_rules import TopicRule
 from lanyinglog.format.topics import check_filter
@@ -87,7 +88,9 @@ class LogAdmin:
             "held_bytes": core.applier.trimmer.held_bytes,
             "held_by": core.applier.machine.holder,
             "held_for": core.applier.machine.held_for,
-            "rules": [self._describe_rule(rule) for rule in reader.purged.rules if not rule.is_removed],
+            "rules": [
+                self._describe_rule(rule) for rule in listed_rules(reader.purged.rules, reader.routes, reader.name)
+            ],
             "full": core.is_full,
             "drill": bool(reader.is_drill),
             "level": core.applier.machine.level,
@@ -98,6 +101,7 @@ class LogAdmin:
         return {
             "topics": rule.topics,
             "max_age_s": rule.age_s,
+            "default": rule.is_default,
             "first_seq": max(self._reader.first_seq, rule.watermark + 1),
             "held_by": None if hold is None else hold.holder,
             "held_for": None if hold is None else hold.reason,

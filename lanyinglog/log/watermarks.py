@@ -10,7 +10,9 @@ other, and the state then forgets the removed rule (`machine.rules`).
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import cache
 
 import structlog
 import trio
@@ -101,25 +103,32 @@ class Watermarks:
         filters = self._reader.purged.rules.filters
         if filters != self._filters:  # a rule may now decide for other topics than those that were searched
             self._begin_anew(filters)
-        holds = self._reader.machine.rule_holds.holds()
+        # The first call visits every group, which a log should not pay for while no message is old enough.
+        holds = cache(lambda: self._reader.machine.rule_holds.holds())
         for topics in filters:
             try:
-                await self._check(topics, holds.get(topics))
+                await self._check(topics, holds)
             except LanyingError as error:  # such as a new leader, or a hold that began meanwhile
                 if self._log_limiter.due(trio.current_time()):
                     _log.info("watermark_waits", topics=topics, why=error.message)
 
-    async def _check(self, topics: str, hold: Hold | None) -> None:
-        """Notes whether ``hold`` holds back the rule ``topics``, and moves its watermark if that is due."""
+    async def _check(self, topics: str, holds: Callable[[], Mapping[str, Hold]]) -> None:
+        """Notes whether one of the ``holds`` holds back the rule ``topics``, and moves its watermark if that is due."""
         rules, clock = self._reader.purged.rules, self._driver.core.applier.trimmer.clock
         rule = rules.get(topics)
         if rule is None or clock is None:
+            return
+        if self._reader.machine.rule_holds.awaits_planner(topics):
+            self._forget(topics)
             return
         age_s, progress, now = rules.age_of(rule), self._progress_of(rule), trio.current_time()
         if age_s is None or (now < progress.due_at and progress.held_since is None):
             return
         await trio.lowlevel.checkpoint()
         seq = await self._wanted_watermark(rules, rule, progress, self._last_seq_older(age_s, clock))
+        hold = None
+        if seq:
+            hold = holds().get(topics)
         self._note_hold(topics, progress, hold if hold is not None and hold.seq <= seq else None)
         if now < progress.due_at or not clock.is_trusted_for(age_s):
             return
@@ -134,10 +143,14 @@ class Watermarks:
     def _progress_of(self, rule: TopicRule) -> _RuleProgress:
         progress = self._progress.get(rule.topics)
         if progress is None or progress.revision != rule.revision:
+            self._forget(rule.topics)
             progress = self._progress[rule.topics] = _RuleProgress(rule.revision)
-            self.report.wanted_seqs.pop(rule.topics, None)
-            self.report.held_rules.pop(rule.topics, None)
         return progress
+
+    def _forget(self, topics: str) -> None:
+        self._progress.pop(topics, None)
+        self.report.wanted_seqs.pop(topics, None)
+        self.report.held_rules.pop(topics, None)
 
     def _last_seq_older(self, age_s: int, clock: trimmer.ClockReading) -> int:
         """The end of the last entry whose messages are all older than ``age_s``. Costs a few dozen look-ups."""

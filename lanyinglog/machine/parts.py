@@ -172,6 +172,8 @@ class StateParts:
             self.topics.clear()
         if at.level < RECEIPTS_SINCE <= self.level:
             self.receipts.note_incomplete(at.last_seq)
+        if kind == KIND_LEVEL:
+            self.rules.adopt_defaults(self.level, at)
         if kind == KIND_TRIM:
             self.parts[AuditTrail].erase_personal(self.log_start.first_index)
         if kind == KIND_LOGS:

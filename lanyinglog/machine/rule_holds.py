@@ -3,6 +3,9 @@
 A group's open jobs hold the rules that decide for a topic of its filters. Its pending and redriven dead letters hold
 the rule of their own topic. What has expired already holds nothing.
 
+Notifications and commands are published before a pusher has created the planner's group, so the default rule for push
+waits for that group. That is no `Hold`, and nobody is alerted, because a cluster may never need a planner.
+
 There may be 200,000 groups. Those that concern the same rules share a heap, which is built when it is first needed and
 updated lazily, like that of `Groups.holder`. It is no part of the state: the seqs that it gives depend only on that.
 """
@@ -13,13 +16,16 @@ from collections.abc import Collection, Iterator
 from heapq import heappop, heappush, heapreplace
 from typing import NamedTuple
 
+from lanyinglog.format.default_rules import PUSH_TOPICS
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.mqtt_sessions import OUTBOX, outbox_topic
 from lanyinglog.format.retention_rules import Rules
+from lanyinglog.format.topics import uncovered
 from lanyinglog.machine.groups import Group, Groups
 from lanyinglog.machine.mqtt.outbox import Outbox
 from lanyinglog.machine.retention import LogStart
 from lanyinglog.machine.rules import RetentionRules
+from lanyinglog.push.names import PLANNER_FILTERS, PLANNER_GROUP
 from lanyinglog.wire.fields import SEQ_MAX
 
 _Concerned = frozenset[str | None]
@@ -48,8 +54,20 @@ class RuleHolds:
 
     def held_seq(self, topics: str) -> int:
         """The seq from which the messages of the rule ``topics`` must stay."""
+        if self.awaits_planner(topics):
+            return 1
         hold = self.holds().get(topics)
         return SEQ_MAX if hold is None else hold.seq
+
+    def awaits_planner(self, topics: str) -> bool:
+        """Whether the rule ``topics`` is the default for push, and no group holds what a pusher has yet to plan."""
+        rule = self._rules.rules.get(topics)
+        if topics != PUSH_TOPICS or rule is None or not rule.is_default:
+            return False
+        planner = self._groups.table.get(PLANNER_GROUP)
+        if planner is None or not planner.settings.hold:
+            return True
+        return bool(uncovered(PLANNER_FILTERS, by=planner.settings.filters))
 
     def holds(self) -> dict[str, Hold]:
         """The oldest hold on each rule that has one, by the rule's filter."""
@@ -74,6 +92,8 @@ class RuleHolds:
     def _of_jobs(self, rules: Rules) -> Iterator[tuple[str, Hold]]:
         self._follow_changes(rules)
         for concerned in self._heaps:
+            if concerned == {None}:  # in a log with only default rules, nearly all groups
+                continue
             hold = self._oldest_job(rules, concerned)
             if hold is not None:
                 yield from ((topics, hold) for topics in concerned if topics is not None)

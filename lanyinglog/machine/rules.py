@@ -2,6 +2,9 @@
 
 An administrator sets and removes rules. The leader proposes each watermark by its clock, so time enters only through
 that choice. Applying it checks the rule and the holds again, because both may have changed since.
+
+A log whose first command raises the feature level to one with rules gets those of `format.default_rules` with that
+command. So they take no entry of their own, and no change of leader can come between the two.
 """
 
 from __future__ import annotations
@@ -11,6 +14,8 @@ from typing import Any, NamedTuple
 
 from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
+from lanyinglog.format.default_rules import DEFAULT_AGE_S, DEFAULT_TOPICS
+from lanyinglog.format.levels import LEVEL_MIN, RULES_SINCE
 from lanyinglog.format.retention_rules import NO_RULES, RULES_MAX, Rules, TopicRule, contains, overlaps
 from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.retention import LogStart, Retention, check_changes
@@ -59,9 +64,9 @@ def _decoded(kind: Any, body: bytes) -> Any:
 
 
 def check_limits(rules: Rules, limits: Retention) -> None:
-    """Raises `BadRequest` if a log with these ``limits`` can't keep what ``rules`` promise."""
+    """Raises `BadRequest` if a log with these ``limits`` can't keep what a user's ``rules`` promise."""
     for rule in rules:
-        if rule.is_removed:
+        if rule.is_removed or rule.is_default:
             continue
         if limits.messages is not None:
             raise BadRequest(
@@ -87,6 +92,16 @@ class RetentionRules(OneRow):
         """Raises `BadRequest` if the log can't have these ``limits`` beside its rules."""
         check_limits(self.rules, limits)
 
+    def adopt_defaults(self, level: int, at: ApplyContext) -> None:
+        """Gives a new log its default rules, if the command ``at`` has raised it to a ``level`` that has rules.
+
+        An upgraded or restored log has had a level before, or else it is from before levels, and has messages.
+        """
+        is_new = at.level == LEVEL_MIN and not at.last_seq
+        if is_new and level >= RULES_SINCE:
+            rules = (TopicRule(topics, DEFAULT_AGE_S, revision=at.entry, is_default=True) for topics in DEFAULT_TOPICS)
+            self.rules, self.changed = Rules(rules), True
+
     def change(self, body: bytes, at: ApplyContext) -> None:
         """Applies a `RuleChange`. Repeating it changes nothing."""
         change: RuleChange = _decoded(RuleChange, body)
@@ -101,9 +116,10 @@ class RetentionRules(OneRow):
     def _changed_rule(self, change: RuleChange, revision: int) -> TopicRule | None:
         known = self.rules.get(change.topics)
         if known is not None:
-            if (known.age_s, known.is_removed) == (change.age_s, change.remove):
+            is_same = (known.age_s, known.is_removed) == (change.age_s, change.remove)
+            if is_same and not known.is_default:
                 return None
-            return known._replace(age_s=change.age_s, revision=revision, is_removed=change.remove)
+            return known._replace(age_s=change.age_s, revision=revision, is_removed=change.remove, is_default=False)
         if change.remove:
             return None
         self._check_new(change.topics)

@@ -9,6 +9,7 @@ from support.cli_process import run
 from support.ports import free_port
 
 from lanyinglog.cli.recovery.backup_contents import state_at
+from lanyinglog.format.default_rules import DEFAULT_TOPICS
 from lanyinglog.format.levels import RULES_SINCE
 from lanyinglog.machine.commands import KIND_BATCH, KIND_LEVEL, KIND_RULE, KIND_WATERMARK
 from lanyinglog.machine.feature_level import encode_level
@@ -46,6 +47,17 @@ def test_a_restore_keeps_the_watermark_whether_or_not_it_lifts_the_age(data, tmp
     assert run("restore", backup, "--live", "--data", str(new), *names, *options).code == 0
     assert run("verify", str(new)).code == 0
     assert chat_in(new, "n1", "new") == (age_s, 2)
+
+
+@pytest.mark.parametrize(("options", "filters"), [([], {"chat", *DEFAULT_TOPICS}), (["--no-retention"], {"chat"})])
+def test_a_restore_keeps_the_default_rules_or_removes_them(data, tmp_path, options, filters):
+    backup, new = str(tmp_path / "backup"), tmp_path / "new"
+    assert run("backup", backup, "--data", str(data)).code == 0
+    names = "--id", "n1", "--cluster", "new", "--peers", "n1=127.0.0.1:31520"
+    assert run("restore", backup, "--live", "--data", str(new), *names, *options).code == 0
+    with closing(LmdbStore.open(new / "main", log="main", node="n1", cluster="new", create=False)) as store:
+        machine, _ = state_at(store, store.bounds()[1])
+    assert set(machine.rules.rules.filters) == filters
 
 
 def test_a_takeover_keeps_the_rule_and_its_watermark(data, tmp_path):

@@ -13,6 +13,7 @@ from support.ports import free_port
 
 import lanyinglog.sync
 from lanyinglog.errors import Trimmed
+from lanyinglog.format.default_rules import DEFAULT_TOPICS
 
 
 @pytest.fixture(scope="module")
@@ -22,6 +23,8 @@ def cluster(tmp_path_factory):
         assert cluster.start().code == 0
         with lanyinglog.sync.connect(cluster.server) as client:
             client.ask("rule_set", topics=">", age_s=2)
+            for topics in DEFAULT_TOPICS:
+                client.set_retention(topics=topics, remove=True)
         yield cluster
     finally:
         cluster.stop()

@@ -157,7 +157,7 @@ def test_limits_of_retention_are_set_and_lifted(guide: Guide) -> None:
     client = guide.start_node(NO_PUSHER)
     guide.run("--max-bytes")
     guide.run("--topics")
-    rules = {rule["topics"]: rule["max_age_s"] for rule in client.log_info()["rules"]}
+    rules = {rule["topics"]: rule["max_age_s"] for rule in client.log_info()["rules"] if not rule["default"]}
     assert rules == {"chat.>": 180 * 86_400, "chat.support.>": None}
     limits = client.log_info()
     assert (limits["max_bytes"], limits["max_age_s"]) == (30 * 10**9, None)

@@ -10,6 +10,7 @@ from support.groups.shop import Shop
 from support.log_cluster import log_cluster
 
 from lanyinglog.format import codec
+from lanyinglog.format.default_rules import DEFAULT_TOPICS
 from lanyinglog.format.retention_rules import RULES_MAX
 from lanyinglog.wire.replies import FRAME_BYTES_MAX
 
@@ -23,7 +24,7 @@ class Log(Shop):
 
     @property
     def watermarks(self):
-        return {rule.topics: rule.watermark for rule in self.service.reader.purged.rules}
+        return {rule.topics: rule.watermark for rule in self.service.reader.purged.rules if not rule.is_default}
 
 
 @asynccontextmanager
@@ -37,7 +38,7 @@ async def test_a_watermark_is_the_end_of_the_newest_old_run_of_its_own_topics(au
     async with open_log() as log:
         for topics, age_s in ((">", 20), ("orders.>", None), ("chat.>", 20), ("unused", 1)):
             await log.rule_set(topics, age_s)
-        for topic, count in (("chat.a", 3), ("$push.events", 2), ("orders.eu", 1)):
+        for topic, count in (("chat.a", 3), ("$dead.billing", 2), ("orders.eu", 1)):
             await log.publish(topic, count)
         await trio.sleep(19)
         await log.publish("chat.a")
@@ -105,7 +106,8 @@ async def test_a_removed_rule_follows_the_rule_around_it_and_then_goes(age_s, au
             await log.publish("ticks")
             await trio.sleep(1)
             if second == 20:
-                assert [rule["topics"] for rule in (await log.rule_set("chat", remove=True))["rules"]] == [">"]
+                info = await log.rule_set("chat", remove=True)
+                assert [rule["topics"] for rule in info["rules"] if not rule["default"]] == [">"]
                 assert "chat" in log.watermarks
         assert list(log.watermarks) == [">"]
 
@@ -126,7 +128,7 @@ async def test_a_removed_rule_without_one_around_it_stays_until_the_log_begins_a
 
 async def test_the_most_rules_with_the_longest_names_fit_a_reply(autojump_clock):
     async with open_log() as log:
-        for number in range(RULES_MAX):
+        for number in range(RULES_MAX - len(DEFAULT_TOPICS)):
             info = await log.rule_set(f"{number:03}." + "x" * 251, 86_400)
         for rule in info["rules"]:
             rule |= {"held_by": "g" * 200, "held_for": "dead_letters"}

@@ -84,5 +84,9 @@ class RuleChecker:
     @property
     def overdue(self) -> list[int]:
         """The seqs of the messages that are neither kept nor expired."""
-        others = (message for message in self._committed_log.messages if not _is_kept(message.topic))
+        others = (message for message in self._committed_log.messages if not self._outlives_the_run(message.topic))
         return [message.seq for message in others if message.seq not in self._expired]
+
+    def _outlives_the_run(self, topic: str) -> bool:
+        rule = self._rules.deciding(topic)
+        return _is_kept(topic) or (rule is not None and rule.is_default)

@@ -128,7 +128,9 @@ def _without_limits(rules: Rules) -> list[tuple[int, bytes]]:
     """The commands after which no message of a log with ``rules`` expires. What has expired stays hidden."""
     commands = [(KIND_SETTINGS, encode_settings(asdict(Retention())))]
     for rule in rules:
-        if rule.age_s is not None:
+        if rule.is_default:  # without an age it would be a user's rule, and refuse a later limit on messages
+            commands.append((KIND_RULE, RuleChange(rule.topics, remove=True).encode()))
+        elif rule.age_s is not None:
             commands.append((KIND_RULE, RuleChange(rule.topics).encode()))
     return commands
 
