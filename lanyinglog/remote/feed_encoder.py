@@ -22,7 +22,7 @@ from lanyinglog.errors import NoLeader, UnsupportedVersion
 from lanyinglog.format import codec
 from lanyinglog.format.levels import LEVEL_FLOOR, RULES_SINCE
 from lanyinglog.format.results import Page
-from lanyinglog.format.retention_rules import NO_RULES
+from lanyinglog.format.retention_rules import NO_RULES, Rules
 from lanyinglog.format.routes import Routes
 from lanyinglog.log.page import BoundedPage
 from lanyinglog.log.status import ClusterView
@@ -131,6 +131,15 @@ class _RuleSender:
         return FeedRows(RULES, False, rows), True
 
 
+def _must_be_known(rules: Rules) -> bool:
+    """Whether a follower has to know ``rules``. One that ignored them would serve what has expired.
+
+    A user's rule counts at once, so that the refusal follows its cause. Nobody has asked for a default rule, so that
+    counts only when it has expired a message.
+    """
+    return rules.highest > 0 or not all(rule.is_default for rule in rules)
+
+
 class FeedEncoder:
     """One feed of ``source``, which ``follow`` has opened under the id ``request``. ``now`` is monotonic seconds.
 
@@ -156,8 +165,10 @@ class FeedEncoder:
         self._request, self._source, self._has_messages = request, source, follow.messages
         self._eras = source.lineage
         tables = _tables_for(follow.level, has_messages=follow.messages)
-        self._tables: list[_RowSender | _RuleSender] = [*map(_RowSender, tables), _RuleSender()]
+        self._tables: list[_RowSender | _RuleSender] = [*map(_RowSender, tables)]
         self._knows_rules = follow.level >= RULES_SINCE
+        if self._knows_rules:
+            self._tables.append(_RuleSender())
         self._ping_us: int | None = follow.sent_us
         self._owes_state = True
         self._sent: tuple[int, int] | None = None  # the level and the first seq
@@ -187,7 +198,7 @@ class FeedEncoder:
         source = self._source
         if source.lineage != self._eras:
             raise NoLeader("the log has entered another era: follow it again")
-        if not self._knows_rules and source.purged.rules:  # it would ignore them, and serve what has expired
+        if not self._knows_rules and _must_be_known(source.purged.rules):
             raise UnsupportedVersion(RULES_NOT_KNOWN)
         found = [table.next(source) for table in self._tables]
         frames = [to_frame(rows, self._request) for rows, _ in found if rows is not None]

@@ -16,6 +16,8 @@ from lanyinglog.format.levels import RULES_SINCE
 from lanyinglog.format.lineage import Era
 from lanyinglog.format.retention_rules import ANY_EXPIRY, Rules, TopicRule
 from lanyinglog.log.page import BackwardPage
+from lanyinglog.machine.commands import KIND_WATERMARK
+from lanyinglog.machine.rules import Watermark
 from lanyinglog.remote.feed_encoder import _RuleSender
 from lanyinglog.remote.follower import FeedFollower
 from lanyinglog.remote.source import ACCESS, GROUPS, PURGES
@@ -68,7 +70,7 @@ async def test_a_watermark_that_only_the_node_knows_skips_nothing_and_leaves_the
             with pytest.raises(NoLeader):
                 await outcome(remote, ["tick"])
         await trio.sleep(0.001)  # or the next ping would count as answered, because it has the time of the last
-        assert not remote.purged.rules
+        assert not remote.purged.rules.highest
         assert await outcome(remote, ["tick"]) == "trimmed 3"
         assert remote.first_seq == 1
         assert await outcome(remote, ["order"]) == [1]
@@ -120,7 +122,7 @@ async def test_a_feed_skips_to_the_end_when_a_watermark_passes_it(autojump_clock
             last_seq = await cluster.publish("tick", "order", size=200_000)
         await expire(cluster.logs.leader.service, "tick", last_seq)
         cluster.only(cluster.logs.leader)
-        while not remote.purged.rules:
+        while not remote.purged.rules.highest:
             await remote.wait_changed()
         assert (remote.last_seq, remote.statistics().ring_bytes) == (last_seq, 0)
         assert await read_all(remote, "order") == ([2, 4, 6], 0)
@@ -158,6 +160,20 @@ async def test_a_follower_of_0_11_is_refused_from_the_first_rule_on_and_doctor_n
         cluster.only()
         await trio.sleep(OUTDATED_S)
         assert peers.outdated() == []
+
+
+async def test_a_follower_of_0_11_is_fed_until_a_default_rule_has_expired_a_message(autojump_clock, monkeypatch):
+    follow = FeedFollower.follow
+    monkeypatch.setattr(FeedFollower, "follow", lambda self, now: structs.replace(follow(self, now), level=17))
+    async with fed_cluster(1) as cluster:
+        node, remote = cluster.logs.leader.service, await cluster.remote()
+        seq = await cluster.publish("_reply.a")
+        await cluster.caught_up(remote)
+        assert not remote.purged.rules
+        rule = node.reader.purged.rules.get("_reply.>")
+        await node.proposer.commit(KIND_WATERMARK, Watermark(rule.topics, rule.revision, seq).encode())
+        await cluster.logs.until(lambda: remote.cut_off)
+        assert isinstance(remote.problem, UnsupportedVersion)
 
 
 async def test_a_peer_that_names_no_accepted_seq_gets_neither_a_gap_nor_a_hint(autojump_clock):
