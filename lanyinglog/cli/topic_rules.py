@@ -79,4 +79,9 @@ def print_rules(info: LogReport) -> None:
 
 
 def _age_of(rule: RuleRow) -> str:
-    return "none" if rule["max_age_s"] is None else shown_age(rule["max_age_s"])
+    if rule["max_age_s"] is None:
+        return "none"
+    age = shown_age(rule["max_age_s"])
+    if rule["default"]:
+        return f"{age} (default)"
+    return age

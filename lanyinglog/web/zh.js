@@ -600,6 +600,7 @@ export default {
   "You are not signed in.": "你尚未登录。",
   "Your user name in the app": "你在应用中的用户名",
   "zone {0}": "可用区 {0}",
+  "{0} (default)": "{0}（默认）",
   "{0} (log {1})": "{0}（日志 {1}）",
   "{0} (the user's time, {1})": "{0}（用户当地时间，{1}）",
   "{0} ({1})": "{0}（{1}）",

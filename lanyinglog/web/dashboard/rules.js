@@ -13,6 +13,12 @@ function exactAge(seconds) {
   return t`${seconds} s`
 }
 
+function ageOf(rule) {
+  if (rule.max_age_s === null) return t`none`
+  const age = exactAge(rule.max_age_s)
+  return rule.default ? t`${age} (default)` : age
+}
+
 function holderOf({ log, held_by, held_for }) {
   if (!held_for) return held_by ?? "" // MQTT's outbox is no group
   return make("a", { href: addressOf("groups", { group: held_by, log: log === "main" ? undefined : log }) }, held_by)
@@ -22,7 +28,7 @@ function ruleRow(rule) {
   return make(
     "tr", {},
     make("td", {}, rule.log === "main" ? rule.topics : `${rule.topics} (${rule.log})`),
-    make("td", {}, rule.max_age_s === null ? t`none` : exactAge(rule.max_age_s)),
+    make("td", {}, ageOf(rule)),
     make("td", {}, whole.format(rule.first_seq)),
     make("td", { className: "left mark" }, holderOf(rule)),
   )
