@@ -162,6 +162,7 @@ class AdministrationCalls(ABC):
 
         With the filter ``topics`` it sets a rule, which gives those topics their own ``age_s``, or with None no age.
         The narrowest rule decides, and the log's own limits still apply. ``remove=True`` takes the rule away.
+        A new log has default rules, which keep its own bookkeeping for 28 days, and which you can set or remove too.
         """
         if "age_s" in limits:
             limits["age_s"] = whole_seconds(limits["age_s"])
