@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 
 import pytest
@@ -13,7 +14,9 @@ from support.waiting import until
 from support.web.push_cluster import origin_of
 
 from lanyinglog import sync
+from lanyinglog.cli.commands import doctor
 from lanyinglog.errors import BadRequest, Trimmed
+from lanyinglog.net.address import parse_address
 
 
 @pytest.fixture(scope="module")
@@ -95,6 +98,18 @@ def test_a_program_must_say_what_the_rule_is(client, given):
         client.set_retention(**given)
 
 
+def test_doctor_suggests_the_rule_that_a_log_lacks(cluster, client, monkeypatch):
+    def advice():
+        found = doctor.check_log([parse_address("server", cluster.server)], ["main"], RUN_S_MAX)
+        return [finding.advice for finding in found if "bookkeeping" in finding.found]
+
+    client.publish("_reply.a", os.urandom(100_000))
+    client.set_retention(topics="_reply.>", remove=True)
+    assert advice() == []
+    monkeypatch.setattr(doctor, "DEFAULT_AGE_S", 0)
+    assert until(advice) == ["if you don't need it, run: lanyinglog log set --topics '_reply.>' --max-age 28d"]
+
+
 @pytest.fixture
 def held_rule(client):
     with client.work("refunder", "refunds"):
@@ -110,6 +125,7 @@ def test_log_info_names_the_group_that_holds_a_rule_back(cluster):
     shown = run("log", "info", "--format=table", "--server", cluster.server)
     rows = [line.split() for line in shown.out.decode().splitlines()]
     assert ["ticks.>", "36h"] in [row[:2] for row in rows]
+    assert ["$push.>", "4w", "(default)"] in [row[:3] for row in rows]
     assert "refunds is kept beyond its age, because the group refunder has unfinished jobs" in shown.err
 
 
@@ -117,6 +133,8 @@ def test_log_info_names_the_group_that_holds_a_rule_back(cluster):
 @pytest.mark.usefixtures("held_rule")
 def test_the_dashboard_lists_the_rules_and_leads_to_the_group(cluster, tmp_path):
     with Browser(tmp_path, f"{origin_of(cluster)}/") as browser:
-        browser.wait("/refunds.*refunder.*ticks.>\\s+36 h/s.test(document.querySelector('#rules')?.innerText)")
+        browser.wait(
+            "/refunds.*refunder.*ticks.>\\s+36 h.*28 d .default/s.test(document.querySelector('#rules')?.innerText)"
+        )
         browser.value("document.querySelector('#rules a').click()")
         browser.wait("location.hash.includes('group=refunder') && groups.innerText.includes('refunder')")
