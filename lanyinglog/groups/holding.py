@@ -98,8 +98,8 @@ class HoldingGroups:
         wanted: dict[str | None, tuple[int, int]] = {}  # where it would begin, and from where it is held
         if reader.wanted_first_seq is not None:
             wanted[None] = reader.wanted_first_seq, reader.held_seq
-        wanted_seqs = self._service.watermarks.report.wanted_seqs
-        if wanted_seqs and reader.holding_groups:
+        if reader.purged.rules and reader.holding_groups and self._service.watermarks.report.wanted_seqs:
+            wanted_seqs = self._service.watermarks.report.wanted_seqs
             for topics, hold in reader.machine.rule_holds.holds().items():
                 if topics in wanted_seqs:
                     wanted[topics] = wanted_seqs[topics], hold.seq
