@@ -188,6 +188,8 @@ class StateParts:
             self.topics.clear()
         if at.level < RECEIPTS_SINCE <= self.level:
             self.receipts.note_incomplete(at.last_seq)
+        if kind == KIND_LEVEL:
+            self.rules.adopt_defaults(self.level, at)
         if kind in (KIND_TRIM, KIND_COMPACT):
             self.parts[AuditTrail].erase_personal(self.retained.first_entry)
         if kind == KIND_LOGS:
