@@ -100,6 +100,7 @@ class Cleaner:
         if blocks.state.compacted is None:
             # Without blocks there is nothing to clean, and no state to store.
             self.cleaned, self._round = self._round.goal, None
+            self._look_again()  # a request may have come during the round
             return False
         for block in self._next_blocks(blocks, self._round.ranges):
             if self._has_hidden(block):
@@ -172,6 +173,7 @@ class Cleaner:
     def _clean(self, blocks: StoredBlocks) -> Writes:
         """Rewrites the next blocks of the round, or stores that it has ended."""
         if self._round is None:
+            self._look_again()
             return Writes()
         old = self._next_blocks(blocks, self._round.ranges)
         if not old:

@@ -49,11 +49,12 @@ class CompactionPlan:
         is_over_limit = limit is not None and self._trimmer.bytes_kept > limit
         if not is_over_limit:
             self._may_trim = False
-        has_news = compaction.hidden_at > compaction.requested_at
-        if has_news and (is_full or (is_over_limit and not self._may_trim)):
+        if is_full or (is_over_limit and not self._may_trim):
             request = self.request()
-            self._may_trim = self.suspends_byte_limit = True
-            return request
+            # Messages may have been hidden while the last request was on its way, and then that did not cover them.
+            if compaction.hidden_at > compaction.requested_at or request.first_index > self._first_entry:
+                self._may_trim = self.suspends_byte_limit = True
+                return request
         self.suspends_byte_limit = is_over_limit and self._is_under_way
         if now < self._due_at:
             return None

@@ -37,8 +37,8 @@ def check_blocks(node: IndexedNode, committed_log: CommittedLog) -> None:
             raise _violation(node, "blocks keep messages", f"message {run.first_seq} of {run.topic} is missing")
 
 
-def check_erased(node: IndexedNode, committed_log: CommittedLog, request: int) -> None:
-    """Checks that ``node`` has nothing that was hidden before the entry ``request``, which it has carried out."""
+def check_erased(node: IndexedNode, committed_log: CommittedLog, hidden_by: int) -> None:
+    """Checks that ``node`` has nothing that was hidden up to the entry ``hidden_by``."""
     with node.store.blocks() as blocks:
         state = blocks.state
         stored = [run for block in blocks.following(state.start.seq, state.blocks_end) for run in block.runs()]
@@ -48,7 +48,7 @@ def check_erased(node: IndexedNode, committed_log: CommittedLog, request: int) -
         postings = (posting for leaf in segment.leaves() for posting in leaf)
         places += [(topic_of(posting).decode(), numbers_of(posting)[0]) for posting in postings]
     for topic, seq in places:
-        if seq > state.start.seq and committed_log.is_purged(topic, seq, applied=request):
+        if seq > state.start.seq and committed_log.is_purged(topic, seq, applied=hidden_by):
             raise _violation(node, "hidden messages are erased", f"message {seq} of {topic} is still stored")
 
 

@@ -22,6 +22,8 @@ class StateChecksumAudit:
         index = applier.machine.applied
         if index % ENTRIES_APART or is_replaced(applier, node.store):
             return
+        if applier.machine.compaction.hidden_seq > applier.tail.last_seq:  # the tail gets this entry only afterwards
+            return
         try:
             with node.store.long_read() as tables:
                 scan = StateScan(applier, tables)

@@ -33,7 +33,7 @@ def compact_and_check(cluster: Cluster, liveness: LivenessChecker) -> None:
     if not is_all_healthy or nodes[0].core.applier.machine.level < COMPACTION_SINCE:
         return
     liveness.within("all blocks are repaired", lambda: all(map(_has_intact_blocks, nodes)), timeouts=COMPACTED_WITHIN)
-    _commit(cluster, liveness, lambda core, now: core.command(KIND_COMPACT, Compact(1).encode(), now))
+    hidden_by = _commit(cluster, liveness, lambda core, now: core.command(KIND_COMPACT, Compact(1).encode(), now))
     request = _commit(cluster, liveness, request_compaction)
 
     def is_done(node: Node) -> bool:
@@ -44,7 +44,7 @@ def compact_and_check(cluster: Cluster, liveness: LivenessChecker) -> None:
         cluster.env.count("erasure checked")
         check_blocks(node, cluster.committed_log)
         with suppress(SegmentDamaged):  # `index_repair` checks that it is replaced
-            check_erased(node, cluster.committed_log, request)
+            check_erased(node, cluster.committed_log, hidden_by)
 
 
 def _has_intact_blocks(node: Node) -> bool:
