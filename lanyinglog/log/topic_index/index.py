@@ -6,7 +6,7 @@ crash loses, or a disk damages, is built again. Building is not part of any writ
 Invariants
 
 1. A segment has exactly the runs of its entries, except that it may lack hidden runs of compacted ones. It covers only
-   entries whose records are on disk, or that were compacted.
+   entries whose records are on disk, or that were compacted. Its postings lie within the seqs of its head.
 2. Segments do not overlap. Entries between them are *gaps*, which readers scan. So the index decides how fast a read
    is, and never what it returns.
 3. `segments` is replaced, never changed, and a removed file stays readable. So readers need no lock.
@@ -241,14 +241,15 @@ class TopicIndex:
         self._replace((), segment)
 
     def _merge(self, inputs: Sequence[IndexSegment]) -> Steps[None]:
-        oldest = inputs[0].head
-        head = inputs[-1].head._replace(first_index=oldest.first_index, first_seq=oldest.first_seq)
+        # A segment that was built from blocks begins after their gap, of which the next one may have postings.
+        first_seq = min(segment.head.first_seq for segment in inputs)
+        head = inputs[-1].head._replace(first_index=inputs[0].head.first_index, first_seq=first_seq)
         yield from self._rewrite(inputs, head, merged(inputs))
 
     def _cut(self, old: IndexSegment, first: int) -> Steps[None]:
         """Replaces ``old`` by a segment that begins at entry ``first``. The name of a topic may be personal data."""
-        head = old.head._replace(first_index=first, first_seq=start_of_entry(self._store, first).seq + 1)
-        kept = ([posting for posting in leaf if numbers_of(posting)[1] >= first] for leaf in old.leaves())
+        head = old.head._replace(first_index=first, first_seq=max(old.head.first_seq, self._store.start().seq + 1))
+        kept = ([posting for posting in leaf if numbers_of(posting)[0] >= head.first_seq] for leaf in old.leaves())
         for work in self._rewrite([old], head, kept):
             yield max(work, PAGE_ITEMS // 2)  # a page that was read for nothing is work too
 
