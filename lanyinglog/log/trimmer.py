@@ -44,7 +44,7 @@ from lanyinglog.machine.compaction import Retained
 from lanyinglog.machine.retention import LogExtent, Retention, TrimPoint, trim_point
 from lanyinglog.machine.state_machine import StateMachine, locate_runs
 from lanyinglog.machine.state_part import RunLocation
-from lanyinglog.store.blocks import FULL_SHARE, RUN_EXTRA_BYTES, CorruptBlock, KeptRun, pack_blocks
+from lanyinglog.store.blocks import BLOCK_EXTRA_BYTES, CorruptBlock, KeptRun, pack_blocks
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.types import Boundary, Entry, Splice, Trim, disk_bytes
 from lanyinglog.wire.fields import SEQ_MAX
@@ -246,6 +246,7 @@ class Trimmer:
     def checkpointed(self, applied: int, retained: Retained) -> None:
         """Notes that a checkpoint as of the entry ``applied`` is on disk, whose state keeps ``retained``."""
         self._checkpointed, self.retained, self._goal = applied, retained, retained.first_entry
+        self._room_needed = 0  # more may be hidden now
 
     @property
     def wants_step(self) -> bool:
@@ -378,11 +379,12 @@ class Trimmer:
         if self._store.room.bytes >= 2 * freed:
             return True
         records = self._store.records(entries[0].index, entries[-1].index)
-        needed = 0.0
+        kept: list[KeptRun] = []
         for entry, record in zip(entries, records, strict=True):
-            kept = self._kept_runs(entry, locate_runs(entry.command, record))
-            needed += sum(len(run.encoded) + RUN_EXTRA_BYTES for run in kept) / FULL_SHARE
-        self._room_needed = round(needed - freed)
+            kept += self._kept_runs(entry, locate_runs(entry.command, record))
+        if kept:
+            blocks = pack_blocks(kept[0].first_seq - 1, kept[-1].end, kept)
+            self._room_needed = sum(len(block.value) + BLOCK_EXTRA_BYTES for block in blocks) - freed
         return not self.lacks_room
 
     def _splice(self, end: Boundary, kept: Sequence[KeptRun]) -> Splice | None:

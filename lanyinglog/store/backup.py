@@ -44,7 +44,7 @@ from lanyinglog.store.durability import sync_file
 from lanyinglog.store.erasure import ErasureNeed
 from lanyinglog.store.layout import Identity
 from lanyinglog.store.lmdb_store import LmdbStore, open_lmdb
-from lanyinglog.store.lmdb_tables import Pair, Tables, append_entries
+from lanyinglog.store.lmdb_tables import Pair, Tables, append_entries, keep_own_blocks
 from lanyinglog.store.meta_pages import KNOWN_LAYOUT, check_live_pages, meta_fingerprint
 from lanyinglog.store.state import LogState
 from lanyinglog.store.types import Entry, HardState, entry_crc
@@ -416,7 +416,7 @@ def adopt(directory: Path, identity: Identity, *, commit: int, term: int, comman
             env.begin(write=True) as txn,
         ):
             _, state, _ = _meta(str(directory), env, txn, txn.id() - 1)  # the transaction before this one wrote it
-            databases = {name: env.open_db(name, txn=txn, create=False) for name in (layout.ENTRIES, layout.META)}
+            databases = {name: env.open_db(name, txn=txn, create=False) for name in layout.databases_in(txn.get)}
             tables = Tables(str(directory), txn, databases)
             state = begin_anew(tables, state, commit=commit, term=term, commands=commands)
             state = state._replace(transaction=txn.id())
@@ -441,10 +441,7 @@ def begin_anew(tables: Tables, state: LogState, *, commit: int, term: int, comma
     # Nobody has promised anything in the new cluster, so each node is a full member from the start. The new entries are
     # committed, because all nodes have them.
     state = state._replace(last=last, hard=HardState(term, None, last), joined=True)
-    if state.compacted is None:
-        return state
-    # The entries that explain the gaps in a peer's blocks may be lost, and readers must not wait for them.
-    return state._replace(compacted=state.compacted._replace(peer_applied=min(state.peer_applied, last)))
+    return state._replace(compacted=keep_own_blocks(tables, state))
 
 
 def _map_bytes(directory: Path) -> int:

@@ -42,7 +42,7 @@ BLOCK_EXTRA_BYTES = 32
 """What a block takes beside its value: its key, its node on a leaf, and the header of its page."""
 BODY_BYTES_MAX = 32 << 10
 """A block takes no more runs once its body has this size, because a read of one message decompresses all of it."""
-FULL_SHARE = 7 / 8
+_FULL_SHARE = 7 / 8
 """A block gets more pages until it fills this share of them."""
 _USUAL_RATIO = 3
 """The first guess of how much a body shrinks."""
@@ -193,7 +193,7 @@ def _fill_pages(runs: Sequence[KeptRun], totals: Sequence[int], start: int, rati
     while True:
         room = pages * PAGE_BYTES - _PAGE_HEADER_BYTES - _HEAD_BYTES
         stop, frame = _fit(runs, totals, range(start, stop_max), room, ratio)
-        if stop == stop_max or FULL_SHARE * room <= len(frame) <= room:
+        if stop == stop_max or _FULL_SHARE * room <= len(frame) <= room:
             return stop, frame
         pages = max(pages + 1, len(frame) // PAGE_BYTES + 1)
         ratio = (totals[stop] - totals[start]) / len(frame)

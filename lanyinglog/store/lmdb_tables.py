@@ -14,7 +14,7 @@ import lmdb
 
 from lanyinglog.errors import StoreError
 from lanyinglog.store import layout, table_rows
-from lanyinglog.store.blocks import BLOCK_EXTRA_BYTES
+from lanyinglog.store.blocks import BLOCK_EXTRA_BYTES, Block
 from lanyinglog.store.state import Compacted, LogState
 from lanyinglog.store.table_rows import TableSize
 from lanyinglog.store.types import Checkpoint, Entry, RepairedEntry, Splice, Trim, Writes
@@ -114,6 +114,8 @@ def put_writes(tables: Tables, writes: Writes, state: LogState, after: LogState)
         splice = writes.trim.splice
     if splice is not None:
         after = after._replace(compacted=_put_splice(tables, splice, state, after.base_seq))
+    if writes.begins_era:
+        after = after._replace(compacted=keep_own_blocks(tables, after))
     assert after.blocks_end >= after.base_seq, f"blocks up to {after.blocks_end}, and the base at {after.base_seq}"
     if writes.cleaned is not None:
         tables.put(layout.META, layout.CLEANED_KEY, layout.seal(layout.CLEANED_KEY, writes.cleaned))
@@ -171,10 +173,15 @@ def _put_trim(tables: Tables, trim: Trim, state: LogState, after: LogState) -> L
 
 
 def _put_splice(tables: Tables, splice: Splice, before: LogState, base_seq: int) -> Compacted | None:
-    """Replaces blocks in a log that had the state ``before``, and now has its base at ``base_seq``. Returns what
-    describes its blocks afterwards.
-    """
-    compacted = before.compacted or Compacted(before.start, before.base_seq)
+    """`_replace_blocks` in a log that had the state ``before``, and now has its base at ``base_seq``."""
+    compacted = _replace_blocks(tables, splice, before.compacted or Compacted(before.start, before.base_seq))
+    if compacted.start.seq == compacted.last_seq == base_seq:
+        return None
+    return compacted
+
+
+def _replace_blocks(tables: Tables, splice: Splice, compacted: Compacted) -> Compacted:
+    """Makes ``splice`` among the blocks that ``compacted`` describes, and returns what describes them afterwards."""
     assert compacted.start.seq <= splice.after <= compacted.last_seq, f"blocks after {splice.after} join {compacted}"
     last_key = layout.index_key(splice.last_seq)
     old = []
@@ -193,16 +200,36 @@ def _put_splice(tables: Tables, splice: Splice, before: LogState, base_seq: int)
         tables.delete(layout.META, layout.CLEANED_KEY)  # the peer may have cleaned less than this node
     added = sum(len(value) + BLOCK_EXTRA_BYTES for _, value in splice.blocks)
     removed = sum(size + BLOCK_EXTRA_BYTES for _, size in old)
-    compacted = Compacted(
+    return Compacted(
         start=splice.start or compacted.start,
         last_seq=max(compacted.last_seq, splice.last_seq),
         blocks=tables.count(layout.BLOCKS),
         bytes=max(0, compacted.bytes + added - removed),
         peer_applied=max(compacted.peer_applied, splice.peer_applied or 0),
     )
-    if compacted.start.seq == compacted.last_seq == base_seq:
+
+
+def keep_own_blocks(tables: Tables, state: LogState) -> Compacted | None:
+    """Deletes the blocks beyond the base, which came for a snapshot, and returns what describes the others. Call it
+    when a new era begins, because that may give their seqs to other messages.
+    """
+    compacted = state.compacted
+    if compacted is None:
         return None
-    return compacted
+    if compacted.last_seq > state.base_seq:
+        after, kept = state.base_seq, []
+        _, found = tables.around(layout.BLOCKS, layout.index_key(state.base_seq))
+        if found is not None and state.base_seq > compacted.start.seq:
+            try:
+                last = Block(*found).cut(0, state.base_seq)
+            except layout.Damaged as error:
+                raise StoreError(f"the log is damaged: the block with seq {state.base_seq} {error}") from error
+            after, kept = last.after, [(last.key, last.value)]
+        compacted = _replace_blocks(tables, Splice(after, compacted.last_seq, kept), compacted)
+    if not compacted.blocks:
+        return None
+    # The entries that explain the gaps in a peer's blocks may be lost, and readers must not wait for them.
+    return compacted._replace(last_seq=state.base_seq, peer_applied=min(compacted.peer_applied, state.last))
 
 
 def _put_state(tables: Tables, table: bytes, rows: Mapping[bytes, bytes | None], count: int) -> int:

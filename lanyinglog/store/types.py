@@ -190,6 +190,7 @@ class Writes(msgspec.Struct, frozen=True):
       `StoredLog.install_step` has finished, the store does nothing else.
     - ``repairs`` replace damaged values. If more is damaged than these, `write` raises `StoreError`.
     - ``splice`` changes blocks, in a write without a trim. ``cleaned`` is the row of the cleaner (`StoredLog.cleaned`).
+    - ``begins_era``: the log leaves the history of its peers, so the blocks of an unfinished snapshot are removed.
     """
 
     truncate_from: int | None = None
@@ -204,6 +205,7 @@ class Writes(msgspec.Struct, frozen=True):
     rejoins: bool = False
     splice: Splice | None = None
     cleaned: bytes | None = None
+    begins_era: bool = False
 
     @property
     def changes_blocks(self) -> bool:
@@ -224,4 +226,5 @@ class Writes(msgspec.Struct, frozen=True):
             or self.repairs
             or self.splice is not None
             or self.cleaned is not None
+            or self.begins_era
         )

@@ -319,4 +319,5 @@ def _append(config: NodeConfig, name: str, term: int, commands: Sequence[bytes])
         last = store.bounds()[1]
         new = [(0, NO_OP)] * (not last) + [(term, command) for command in commands]
         entries = [Entry(index, *entry, entry_crc(index, *entry)) for index, entry in enumerate(new, last + 1)]
-        store.write(Writes(entries=entries, hard_state=HardState(term, None, last + len(new)), joined=True))
+        hard = HardState(term, None, last + len(new))
+        store.write(Writes(entries=entries, hard_state=hard, joined=True, begins_era=True))
