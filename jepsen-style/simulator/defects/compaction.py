@@ -32,7 +32,9 @@ def cleaner_keeps_purged_messages() -> Sequence[Change]:
     return [(Cleaner, "_has_hidden", lambda self, block: False)]
 
 
-@defect("a purge is forgotten when its entries are compacted", caught_by=["index equals scan"])
+@defect(
+    "a purge is forgotten when its entries are compacted", caught_by=["index equals scan", "hidden messages are erased"]
+)
 def compaction_resurrects_purged_messages() -> Sequence[Change]:
     apply = StateMachine.apply
 
@@ -47,7 +49,7 @@ def compaction_resurrects_purged_messages() -> Sequence[Change]:
 
 @defect(
     "a node reads a peer's blocks before it knows what they lack",
-    caught_by=["blocks keep messages", "index equals scan"],
+    caught_by=["blocks keep messages", "index equals scan", "state-machine safety"],
 )
 def blocks_are_read_too_early() -> Sequence[Change]:
     def without_applied(copy: Any, last_seq: int) -> Any:
