@@ -16,6 +16,7 @@ import trio
 from lanyinglog.errors import BadRequest, Busy, ConfigError, CorruptEntry, HandoverFailed, NotLeader, StoreError
 from lanyinglog.format.comparison import RangeChecksum
 from lanyinglog.format.default_rules import listed_rules
+from lanyinglog.format.levels import COMPACTION_SINCE
 from lanyinglog.format.results import Stored
 from lanyinglog.format.retention_rules import TopicRule
 from lanyinglog.format.topics import check_filter
@@ -145,6 +146,8 @@ class LogAdmin:
 
     async def log_compact(self) -> dict[str, Any]:
         """Asks every node to compact and clean at once all that is hidden. Returns the index of the ``request``."""
+        if self._driver.core.replica.leads:
+            self._driver.core.require_level(COMPACTION_SINCE, "compaction")
         # After this command, a new leader has applied all purges, and an entry follows the last hidden message.
         await self._propose_compaction(Compact(1))
         return {"request": await self._propose_compaction(self._driver.core.compaction.request())}

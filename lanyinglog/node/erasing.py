@@ -36,12 +36,16 @@ class Erasing:
         """The last request for compaction (`machine.compaction`) of whose deletions the files have nothing."""
         self.progress: int | None = None
         """The most steps that an attempt at the pass has taken, or None if no pass is under way or failing."""
+        self.steps = 0
+        """The steps of all passes."""
+        self.problem: str | None = None
+        """Why the last pass has failed, or None."""
 
     async def run(self) -> None:
         """Erases deleted data from the files whenever there is some, for ever. Raises `OSError` if the data file could
         not be written.
         """
-        erased, has_failed, resume_at = (1, 0), False, 0.0
+        erased, resume_at = (1, 0), 0.0
         while True:
             await trio.sleep(POLL_S)
             if self._driver.loop.installing:
@@ -58,12 +62,12 @@ class Erasing:
             try:
                 await self._erase()
             except (StoreError, StorageFull) as error:
-                if not has_failed:
+                if self.problem is None:
                     log.warning("erasure_failed", why=error.message)
-                has_failed = True
+                self.problem = error.message
                 await trio.sleep(PASS_PAUSE_S_MAX)
             else:
-                erased, has_failed, self.progress = deleted, False, None
+                erased, self.problem, self.progress = deleted, None, None
                 self.erased_seq, self.requested_at = start.seq, requested_at
                 now = trio.current_time()
                 resume_at = now + min(PASS_PAUSES * (now - began), PASS_PAUSE_S_MAX)
@@ -85,4 +89,5 @@ class Erasing:
                     await trio.sleep(POLL_S)
                 else:
                     taken += 1
+                    self.steps += 1
                     await trio.sleep(STEP_PAUSES * (trio.current_time() - began))

@@ -24,7 +24,7 @@ import trio
 
 from lanyinglog import __version__
 from lanyinglog.diagnostics.peers_setting import PeersDifference
-from lanyinglog.diagnostics.reports import HealthReport, LogProcessRow, MqttHealth, StageRow
+from lanyinglog.diagnostics.reports import CompactionReport, HealthReport, LogProcessRow, MqttHealth, StageRow
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.histogram import Histogram
 from lanyinglog.log.stage_latency import Stages
@@ -74,6 +74,7 @@ class LogSources:
     fence: TakeoverFence
     divergence: DivergenceCheck
     erasing: Erasing
+    compaction: Callable[[], CompactionReport]
     usage: LimitUsage
     tls: Tls | None
     feature_level_max: int | None
@@ -201,6 +202,8 @@ def _add_replication(report: HealthReport, sources: LogSources) -> None:
         report["members_unstored"] = True
     if sources.erasing.erased_seq:
         report["erased_seq"] = sources.erasing.erased_seq
+    if sources.driver.machine.compaction.requested_at:
+        report["compaction"] = sources.compaction()
     # A takeover compares the nodes' last entries. A node that is joining may lack what it has acknowledged.
     if replica.joining is None:
         report["last_entry"] = (replica.journal.last_term, replica.journal.last_index)

@@ -1,0 +1,44 @@
+"""Says how far a node has carried out the requests for compaction (`machine.compaction`), for its health.
+
+A request has four stages: the trimmer moves entries into blocks, the cleaner rewrites the older blocks, and then the
+freed pages are overwritten while the topic index is cleaned. The report names the stage of the oldest unfinished
+request, and a number that changes while that stage advances. By that ``log compact`` tells a large log from a stuck
+node.
+"""
+
+from __future__ import annotations
+
+import math
+
+from lanyinglog.diagnostics.reports import CompactionReport
+from lanyinglog.log.driver import Driver
+from lanyinglog.log.topic_index.index import TopicIndex
+from lanyinglog.node.erasing import Erasing
+from lanyinglog.store.stored_log import StoredLog
+
+_FULL = "its disk is full, or has reached store_bytes_max"
+
+
+def compaction_report(driver: Driver, store: StoredLog, index: TopicIndex, erasing: Erasing) -> CompactionReport:
+    """The node's state. It has only ``finished`` if no request is open."""
+    trimmer, cleaner = driver.core.applier.trimmer, driver.core.applier.cleaner
+    report: CompactionReport = {"finished": min(erasing.requested_at, index.cleaning.requested_at)}
+    if report["finished"] >= driver.machine.compaction.requested_at:
+        return report
+    if erasing.requested_at < cleaner.cleaned.requested_at:
+        report |= {"stage": "overwriting", "progress": erasing.steps, "problem": erasing.problem}
+    elif index.cleaning.requested_at < cleaner.cleaned.requested_at:
+        size = sum(segment.size for segment in index.segments)
+        report |= {"stage": "indexing", "progress": size, "problem": None}
+        if driver.core.storage_full:
+            report["problem"] = _FULL
+    elif trimmer.base.applied + 1 < driver.machine.retained.first_entry:
+        report |= {"stage": "compacting", "progress": trimmer.base.applied, "problem": trimmer.stuck}
+        if trimmer.lacks_room:
+            report["problem"] = _FULL
+    else:
+        progress = store.splices
+        if math.isfinite(cleaner.due_at):  # a scan that finds nothing to rewrite moves only this time
+            progress += round(cleaner.due_at * 1000)
+        report |= {"stage": "cleaning", "progress": progress, "problem": driver.trim_problem}
+    return report
