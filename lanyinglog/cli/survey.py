@@ -71,11 +71,13 @@ def _run(
         raise
 
 
-def survey_at(servers: Sequence[Address], *, timeout_s: float = ANSWER_S) -> tuple[ClusterSurvey, list[NodeRow]]:
+def survey_at(
+    servers: Sequence[Address], *, timeout_s: float = ANSWER_S, only: str | None = None
+) -> tuple[ClusterSurvey, list[NodeRow]]:
     """Queries the nodes, the other logs and the edges of the cluster of ``servers``. Returns what they report, and the
-    rows of ``main``. Raises `Unavailable` if no node answers.
+    rows of ``main``. Raises `Unavailable` if no node answers. With ``only``, no other log but that is asked.
     """
-    found = _run(servers, timeout_s, lambda known: survey(known, timeout_s))
+    found = _run(servers, timeout_s, lambda known: survey(known, timeout_s, only=only))
     return found, rows_from(found.reports, found.silent)
 
 

@@ -186,8 +186,8 @@ class AdministrationCalls(ABC):
         """Makes all existing messages in topics that match ``filter`` unreadable, on all nodes.
 
         It also drops their pending dead letters, and deletes the topics' retained MQTT messages. Other topics, seqs and
-        later messages are unaffected. Retention frees the space later. Returns the same as `log_info`.
-        Raises `BadTopic` for an invalid filter.
+        later messages are unaffected. The nodes erase the messages from their files within about a day. Returns the
+        same as `log_info`. Raises `BadTopic` for an invalid filter.
         """
         return await self.ask("topic_purge", filter=check_filter(filter), number=secrets.randbelow(SEQ_MAX) + 1)
 

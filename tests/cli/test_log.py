@@ -9,11 +9,18 @@ import pytest
 from support.cli_process import Cluster, run
 
 import lanyinglog
-from lanyinglog.cli.erasure_time import ERASURE_S, erasure_of
+from lanyinglog.cli.erasure_time import (
+    COMPACTION_S,
+    ERASURE_S,
+    PURGE_S,
+    erasure_by_limits,
+    erasure_of_purge,
+    erasure_of_user,
+)
 from lanyinglog.cli.terminal.units import parse_age, parse_count, parse_size
 from lanyinglog.errors import ConfigError
 from lanyinglog.limits import RETENTION_BOUNDS
-from lanyinglog.log import indexer
+from lanyinglog.log import cleaner, compaction_plan, indexer
 from lanyinglog.node import erasing
 
 SIZES = {"1000": 1_000, "64MB": 64_000_000, "1 GiB": 1 << 30, "1.5GB": 1_500_000_000, "8kB": 8_000, "2TiB": 2 << 40}
@@ -84,16 +91,66 @@ def test_a_limit_is_set_seen_obeyed_and_lifted(cluster: Cluster) -> None:
     assert run("log", "info", "--server", cluster.server, "--format", "table").code == 0
 
 
-def test_a_purge_says_when_the_data_is_erased_or_that_it_never_is(cluster: Cluster) -> None:
+def test_a_purge_says_when_the_data_is_erased(cluster: Cluster) -> None:
     with lanyinglog.sync.connect(cluster.server) as client:
-        client.publish("person", b"x")
-        never = run("log", "purge", "person", "--yes", "--server", cluster.server)
-        assert never.rows[0]["erased_by"] is None and "no retention is set" in never.err
         published = client.publish("person", b"x").timestamp // 10**9
-        client.set_retention(age_s=86_400)
-        (row,) = run("log", "purge", "person", "--yes", "--server", cluster.server).rows
-        client.set_retention(age_s=None)
-    assert datetime.fromisoformat(row["erased_by"]).timestamp() >= published + 86_400 + ERASURE_S
+    (row,) = run("log", "purge", "person", "--yes", "--server", cluster.server).rows
+    assert 0 <= datetime.fromisoformat(row["erased_by"]).timestamp() - (published + PURGE_S + ERASURE_S) < 600
+
+
+def info_of(rules: dict | None = None, held_rule: str | None = None, **fields: object) -> dict:
+    """The ``log_info`` of a log with ``rules``, which map filters to ages. The group billing holds ``held_rule``."""
+    rows = [{"topics": topics, "max_age_s": age_s, "held_by": None} for topics, age_s in (rules or {}).items()]
+    for row in rows:
+        if row["topics"] == held_rule:
+            row |= {"held_by": "billing", "held_for": "jobs"}
+    limits = dict.fromkeys(("max_age_s", "max_bytes", "max_messages"))
+    return {"log": "main", "level": 18, "file_bytes": 0, "rules": rows, **limits, **fields}
+
+
+HELD = {"held_bytes": 1, "held_by": "billing", "held_for": "jobs"}
+PURGES = {
+    "no limits": (info_of(log="orders"), PURGE_S + ERASURE_S, "lanyinglog log compact --log orders"),
+    "a hold": (info_of(max_age_s=60, **HELD), PURGE_S + ERASURE_S, "erases the data"),
+    "a drill": (info_of(max_age_s=60, drill=True), PURGE_S + ERASURE_S, "erases the data"),
+    "a shorter age": (info_of(max_age_s=60), 60 + ERASURE_S, "erases the data"),
+    "damage": (info_of(problem="a block is damaged"), None, "a block is damaged"),
+    "level 17": (info_of(level=17), None, "From feature level 18"),
+}
+
+
+@pytest.mark.parametrize(("info", "seconds", "words"), PURGES.values(), ids=PURGES)
+def test_a_purge_is_erased_within_a_day_whatever_the_limits_are(info: dict, seconds: int | None, words: str) -> None:
+    at, said = erasure_of_purge(info, 0)
+    assert at == seconds and words in said
+    assert cleaner.PURGE_SCAN_S + indexer.CLEAN_S < PURGE_S
+
+
+PUSH = {"$push.>": 100, "$table.push.>": 200}
+LATER_S = COMPACTION_S + ERASURE_S
+USERS = {
+    "the longer rule": (info_of(PUSH), 200 + LATER_S, "erases the data"),
+    "a rule for everything": (info_of({">": 100, "orders.>": None}), 100 + LATER_S, "erases the data"),
+    "receipts kept longer": (info_of({**PUSH, "$push.receipts": 900}), 900 + LATER_S, "erases the data"),
+    "receipts kept for ever": (info_of({**PUSH, "$push.receipts": None}), None, "--topics '$push.receipts' --max"),
+    "one rule is missing": (info_of({"$push.>": 100}), None, "one: lanyinglog log set --topics '$table.push.>' --max"),
+    "only the log's age": (info_of(max_age_s=10**6), 10**6 + ERASURE_S, "erases the data"),
+    "the log's age is shorter": (info_of(PUSH, max_age_s=150), 150 + ERASURE_S, "erases the data"),
+    "only the log's age is held": (info_of(PUSH, max_age_s=300, **HELD), 200 + LATER_S, "erases the data"),
+    "a held age without rules": (info_of(max_age_s=300, **HELD), None, "the group billing"),
+    "a held rule": (info_of(PUSH, "$push.>"), None, "the group billing has unfinished jobs"),
+    "another rule is held": (info_of({**PUSH, "chat.>": 5}, "chat.>"), 200 + LATER_S, "erases the data"),
+    "a limit on messages": (info_of(max_messages=5), None, "set an age limit"),
+    "a drill": (info_of(PUSH, drill=True), None, "drill"),
+    "level 17": (info_of(level=17), None, "set an age limit"),
+}
+
+
+@pytest.mark.parametrize(("info", "seconds", "words"), USERS.values(), ids=USERS)
+def test_a_user_is_erased_by_the_rules_for_push_or_by_the_age(info: dict, seconds: int | None, words: str) -> None:
+    at, said = erasure_of_user(info, 0)
+    assert at == seconds and words in said
+    assert compaction_plan.RECENT_S <= COMPACTION_S
 
 
 @pytest.mark.parametrize(
@@ -110,7 +167,7 @@ def test_a_purge_says_when_the_data_is_erased_or_that_it_never_is(cluster: Clust
     ],
 )
 def test_a_time_of_erasure_is_given_only_if_it_can_be_kept(info: dict, seconds: int | None, words: str) -> None:
-    at, said = erasure_of({"log": "orders", **dict.fromkeys(("max_age_s", "max_bytes", "max_messages")), **info}, 0)
+    at, said = erasure_by_limits(info_of(log="orders", **info), 0)
     assert at == seconds and words in said
     assert 2 * max(erasing.PASS_PAUSE_S_MAX, indexer.CUT_S) <= ERASURE_S
 

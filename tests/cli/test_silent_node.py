@@ -145,6 +145,7 @@ log list | quotes
 log info --log quotes | last_seq
 log set --log quotes --max-age 7d --yes
 log purge q.old --yes
+log compact quotes | n1 is down | 3
 log create spare --topics spare.> --nodes n2 | spare
 cluster add n3 --log spare | voter
 cluster remove n3 --log spare

@@ -1,4 +1,4 @@
-"""The commands ``log info``, ``log set`` and ``log purge``, and the listing ``topics``."""
+"""The commands ``log info``, ``log set``, ``log purge`` and ``log compact``, and the listing ``topics``."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from typing import Any, cast
 
 import click
 
+from lanyinglog.cli import compacting
 from lanyinglog.cli.connect import Client, Connect, log_option, names_of, with_client, with_connect
-from lanyinglog.cli.erasure_time import report_erasure
-from lanyinglog.cli.options import Command, Count, Decorator, option, stacked
+from lanyinglog.cli.erasure_time import erasure_of_purge, report_erasure
+from lanyinglog.cli.options import Command, Count, Decorator, client_options, option, stacked
 from lanyinglog.cli.retention_limits import limits_in, warn_if_never_reached
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import (
@@ -29,6 +30,7 @@ from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.format.topics import check_filter, key_prefixes, matcher
+from lanyinglog.net.address import Address
 from lanyinglog.text import values
 
 _COLUMNS = ("limit", "maximum", "current")
@@ -39,7 +41,7 @@ _TOPIC_COLUMNS = ("topic", "messages", "bytes", "last_seq", "last_time")
 
 @click.group()
 def log() -> None:
-    """Create, list and remove logs, show and set their retention limits, and purge topics."""
+    """Create, list and remove logs, show and set their retention, purge topics, and compact."""
 
 
 @log.command(cls=Command)
@@ -83,12 +85,9 @@ def set_limits(
     Messages beyond a limit are deleted permanently, as soon as no group holds them. If there are any, it asks first.
 
     With --topics it sets a rule, which gives those topics their own age. The narrowest rule decides for each topic,
-    and the log's own limits still apply to all. Expired messages stay on disk until those limits have passed them.
+    and the log's own limits still apply to all. The nodes erase expired messages, and reuse their space.
     """
-    if name is not None and log not in (None, name):
-        raise ConfigError(f"NAME is {name}, but --log is {log}: give one of them")
-    if name is not None:
-        log = name
+    log = _chosen_log(name, log)
     changes: dict[str, Any] = limits_in(limits)
     if topics is not None:
         _set_rule(rule_change(check_filter(topics), changes, remove=remove_rule), log, connect, form, yes=yes)
@@ -104,6 +103,15 @@ def set_limits(
         for part in parts:
             _print(part.set_retention(**changes), form)
         warn_if_never_reached(client, changes.get("bytes"), form)
+
+
+def _chosen_log(name: str | None, log: str | None) -> str | None:
+    """The log that the argument NAME or the option ``--log`` names."""
+    if name is None:
+        return log
+    if log not in (None, name):
+        raise ConfigError(f"NAME is {name}, but --log is {log}: give one of them")
+    return name
 
 
 def _set_rule(change: Mapping[str, Any], log: str | None, connect: Connect, form: str, *, yes: bool) -> None:
@@ -170,7 +178,7 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
 
     Nobody can read them afterwards. It also drops their pending dead letters, and deletes the topics' retained MQTT
     messages. A dropped dead letter can still be read in $dead.GROUP. Other topics and all seqs are unchanged. The
-    messages stay on disk until retention has passed them. The command says when that will be.
+    nodes erase the messages from their files within about a day, or at once after log compact. The command says when.
     """
     stats = client.topics(filter, limit=_PREVIEW_TOPICS_MAX)
     at_least = "at least " if len(stats) == _PREVIEW_TOPICS_MAX else ""
@@ -192,7 +200,24 @@ def purge(filter: str, yes: bool, client: Client, form: str) -> None:
     info = client.purge(filter)
     if stats and output.is_table(form):
         output.note(f"purged {what}")
-    _print(info | {"erased_by": report_erasure(client, logs, form)}, form)
+    _print(info | {"erased_by": report_erasure(client, logs, form, erasure_of_purge)}, form)
+
+
+@log.command(cls=Command)
+@click.argument("name", metavar="[NAME]", required=False)
+@log_option("The same as NAME.")
+@client_options(60.0, "Give up after this long without progress.")
+def compact(name: str | None, log: str | None, servers: Sequence[Address], timeout_s: float, form: str) -> None:
+    """Erase now what is purged or expired in the log NAME, or in main.
+
+    The nodes do that by themselves within about a day. This command waits until each node that is up has overwritten
+    the bytes, and says how much the log has shrunk. It removes no message that can be read.
+
+    It exits with 3 if a node is down, or makes no progress. That node carries out the request when it can, and so do
+    all nodes if you interrupt the command.
+    """
+    log = _chosen_log(name, log)
+    compacting.compact(servers, log, timeout_s=timeout_s, form=form)
 
 
 def _has_copies(client: Client, filter: str) -> bool:

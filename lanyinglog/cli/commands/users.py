@@ -11,7 +11,7 @@ import click
 
 from lanyinglog.cli.commands.device_import import import_devices
 from lanyinglog.cli.connect import Client, with_client
-from lanyinglog.cli.erasure_time import report_erasure
+from lanyinglog.cli.erasure_time import erasure_of_user, report_erasure
 from lanyinglog.cli.notification_options import USER
 from lanyinglog.cli.options import Command
 from lanyinglog.cli.push_reads import catch_up
@@ -113,7 +113,7 @@ def forget(user: str, yes: bool, client: Client, form: str) -> None:
     """Delete the devices, preferences, inbox, history and MQTT login of USER, and leave all audiences and rooms.
 
     It cancels the user's delayed notifications. Other messages of their batches are still published.
-    The data stays on disk until retention has passed it. The command says when that will be.
+    The nodes erase the data when the messages of $push.> and $table.push.> expire. The command says when that will be.
     """
     with suppress(Forbidden):  # the right to forget does not include the right to read
         if output.is_table(form) and not (client.push.devices(user) or client.push.inbox(user)):
@@ -122,7 +122,7 @@ def forget(user: str, yes: bool, client: Client, form: str) -> None:
         output.confirm(f"Delete the devices, preferences, inbox, login and memberships of {user!r}?")
     applied = client.push.forget(user, wait=_WAIT_S)
     # Without a pusher the rows are not deleted yet, and their time has not begun.
-    row = {"user": user, "erased_by": report_erasure(client, [MAIN], form) if applied else None}
+    row = {"user": user, "erased_by": report_erasure(client, [MAIN], form, erasure_of_user) if applied else None}
     _print_change(row, f"forgot {user}", applied=applied, form=form)
 
 
