@@ -157,6 +157,7 @@ def test_limits_of_retention_are_set_and_lifted(guide: Guide) -> None:
     client = guide.start_node(NO_PUSHER)
     guide.run("--max-bytes")
     guide.run("--topics")
+    assert guide.run("log compact").rows[0]["missing"] == []
     rules = {rule["topics"]: rule["max_age_s"] for rule in client.log_info()["rules"] if not rule["default"]}
     assert rules == {"chat.>": 180 * 86_400, "chat.support.>": None}
     limits = client.log_info()
@@ -164,10 +165,14 @@ def test_limits_of_retention_are_set_and_lifted(guide: Guide) -> None:
 
 
 @follows("erasure.md")
-def test_an_age_limit_is_set(guide: Guide) -> None:
+def test_a_person_is_erased(guide: Guide) -> None:
     client = guide.start_node(NO_PUSHER)
     guide.run("--max-age")
-    assert client.log_info()["max_age_s"] == 30 * 24 * 3600
+    rules = {rule["topics"]: rule["max_age_s"] for rule in client.log_info()["rules"]}
+    assert rules["$table.profiles"] == rules["$dead.>"] == 28 * 86_400
+    client.publish("user.anna.chat", "her address")
+    guide.run("log purge", {"ESCAPED.>'": "anna.>' --yes"})
+    assert b"her address" not in Path("my-cluster/n1/data/main/data.mdb").read_bytes()
 
 
 @follows("backup.md")

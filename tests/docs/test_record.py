@@ -16,7 +16,6 @@ import pytest
 from support.docs.guide import WAIT_S, Guide, follows
 from support.docs.guide_blocks import DOCS
 from support.prerequisites import needs
-from support.waiting import until
 
 import lanyinglog
 
@@ -177,8 +176,6 @@ def test_an_import_that_is_repeated_is_matched_once_and_old_orders_are_upcast(gu
     with pytest.raises(ValueError, match="lots"):
         old.json(program["Order"])
 
-    archiver, limit = guide.take("archive run", {"/mnt/archive": "archive"}).splitlines()
-    Path("archive").mkdir()
-    guide.start(archiver)
-    until(lambda: guide.command("lanyinglog archive info archive").code == 0)
-    guide.shell(limit)
+    guide.run("log set")
+    rules = {rule["topics"]: rule["max_age_s"] for rule in client.log_info()["rules"]}
+    assert (rules["market.results"], rules["$table.market"]) == (90 * 86_400, 7 * 86_400)
