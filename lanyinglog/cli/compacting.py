@@ -17,7 +17,7 @@ from lanyinglog.cli.survey import survey_at, with_log_name
 from lanyinglog.cli.terminal import output
 from lanyinglog.cli.terminal.units import shown_size
 from lanyinglog.diagnostics.node_table import NodeReport
-from lanyinglog.diagnostics.reports import NodeRow
+from lanyinglog.diagnostics.reports import CompactionReport, NodeRow
 from lanyinglog.errors import BadRequest, ConfigError, LanyingError, Unavailable, UnsupportedVersion
 from lanyinglog.format.levels import COMPACTION_SINCE
 from lanyinglog.format.routes import MAIN
@@ -74,7 +74,7 @@ class RequestWait:
 
     def _note_answer(self, node: NodeWait, report: NodeReport, now: float) -> None:
         node.answered_at, node.is_down = now, False
-        state = report.health.get("compaction", {"finished": 0})
+        state = report.health.get("compaction", CompactionReport(finished=0))
         applied = report.status.get("applied", 0)
         mark: object
         if state["finished"] >= self.request:
