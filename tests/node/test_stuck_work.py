@@ -2,7 +2,6 @@
 
 import re
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -119,7 +118,7 @@ async def block_erasure(node):
         raise StorageFull(CAUSE)
 
     node.patch(erasing, "PASS_PAUSE_S_MAX", 1)
-    node.patch(node.store, "base", lambda base=node.store.base: replace(base(), first=2))
+    node.patch(node.store, "splices", 1)
     node.patch(node.store, "erase", erase)
 
 
