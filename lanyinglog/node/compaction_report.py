@@ -12,16 +12,17 @@ import math
 
 from lanyinglog.diagnostics.reports import CompactionReport
 from lanyinglog.log.driver import Driver
-from lanyinglog.log.topic_index.index import TopicIndex
+from lanyinglog.log.service import LogService
 from lanyinglog.node.erasing import Erasing
 from lanyinglog.store.stored_log import StoredLog
 
 _FULL = "its disk is full, or has reached store_bytes_max"
 
 
-def compaction_report(driver: Driver, store: StoredLog, index: TopicIndex, erasing: Erasing) -> CompactionReport:
+def compaction_report(service: LogService, driver: Driver, store: StoredLog, erasing: Erasing) -> CompactionReport:
     """The node's state. It has only ``finished`` if no request is open."""
-    trimmer, cleaner = driver.core.applier.trimmer, driver.core.applier.cleaner
+    trimmer, cleaner = service.admin.compactors
+    index = service.index
     report: CompactionReport = {"finished": min(erasing.requested_at, index.cleaning.requested_at)}
     if report["finished"] >= driver.machine.compaction.requested_at:
         return report
@@ -30,7 +31,7 @@ def compaction_report(driver: Driver, store: StoredLog, index: TopicIndex, erasi
     elif index.cleaning.requested_at < cleaner.cleaned.requested_at:
         size = sum(segment.size for segment in index.segments)
         report |= {"stage": "indexing", "progress": size, "problem": None}
-        if driver.core.storage_full:
+        if service.admin.is_storage_full:
             report["problem"] = _FULL
     elif trimmer.base.applied + 1 < driver.machine.retained.first_entry:
         report |= {"stage": "compacting", "progress": trimmer.base.applied, "problem": trimmer.stuck}
