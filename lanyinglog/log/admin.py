@@ -22,13 +22,11 @@ from lanyinglog.format.retention_rules import TopicRule
 from lanyinglog.format.topics import check_filter
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.checksums import range_checksum
-from lanyinglog.log.cleaner import Cleaner
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.reader import LogReader
 from lanyinglog.log.scrub import Scrub
 from lanyinglog.log.state_checksum import StateChecksums
 from lanyinglog.log.topic_index.index import TopicIndex
-from lanyinglog.log.trimmer import Trimmer
 from lanyinglog.machine.commands import KIND_COMPACT, KIND_RULE
 from lanyinglog.machine.compaction import Compact
 from lanyinglog.machine.purge import Purge
@@ -153,16 +151,6 @@ class LogAdmin:
         # After this command, a new leader has applied all purges, and an entry follows the last hidden message.
         await self._propose_compaction(Compact(1))
         return {"request": await self._propose_compaction(self._driver.core.compaction.request())}
-
-    @property
-    def compactors(self) -> tuple[Trimmer, Cleaner]:
-        """What carries out compaction on this node. Don't keep them, because a snapshot replaces both."""
-        applier = self._driver.core.applier
-        return applier.trimmer, applier.cleaner
-
-    @property
-    def is_storage_full(self) -> bool:
-        return self._driver.core.storage_full
 
     async def _propose_compaction(self, compact: Compact) -> int:
         """Commits ``compact``, and returns the index of its entry."""

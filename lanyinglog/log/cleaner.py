@@ -21,7 +21,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from lanyinglog.log.pace import Pace
-from lanyinglog.machine.compaction import Cleaned, Retained
+from lanyinglog.machine.compaction import Cleaned, RetentionState
 from lanyinglog.store.blocks import Block, CorruptBlock, pack_blocks
 from lanyinglog.store.stored_blocks import StoredBlocks
 from lanyinglog.store.stored_log import StoredLog
@@ -37,7 +37,7 @@ PURGE_SCAN_S = 20 * 3_600.0
 """The least time between two scans for purges, unless one is requested. It leaves four hours of a day for the scan."""
 
 
-class _Round(NamedTuple):
+class _CleaningRound(NamedTuple):
     goal: Cleaned
     ranges: deque[range]
     """The seqs that are left to scan."""
@@ -49,20 +49,22 @@ class Cleaner:
     ``now`` is monotonic seconds, and ``last_index`` that of the log's last entry.
     """
 
-    def __init__(self, store: StoredLog, retained: Retained) -> None:
+    def __init__(self, store: StoredLog, retained: RetentionState) -> None:
         self._store = store
         self._retained = retained
         row = store.cleaned()
         self.cleaned = Cleaned() if row is None else Cleaned.decode(row)
-        self._round: _Round | None = None
+        self._round: _CleaningRound | None = None
         self._purge_scan_at = -math.inf
         self._pace = Pace()
         self.due_at = math.inf
         self.wants_write = False
+        self.steps = 0
+        """How many scans have found work, or have left some for the next."""
         self.damage: CorruptBlock | None = None
         self._look_again()
 
-    def written(self, writes: Writes, retained: Retained) -> None:
+    def written(self, writes: Writes, retained: RetentionState) -> None:
         """Notes that ``writes`` is on disk, after which the last checkpoint has ``retained``."""
         self._retained = retained
         if writes.cleaned is not None:
@@ -88,6 +90,8 @@ class Cleaner:
             self.damage = damage
             return
         self._pace.note_step(now, last_index)
+        if self._round is not None or self.wants_write:
+            self.steps += 1
         if self._round is not None and not self.wants_write:
             self.due_at = self._pace.resumes_at
 
@@ -108,7 +112,7 @@ class Cleaner:
             _skip(self._round.ranges, block.end.seq)
         return not self._round.ranges
 
-    def _next_round(self, blocks: StoredBlocks, now: float) -> _Round | None:
+    def _next_round(self, blocks: StoredBlocks, now: float) -> _CleaningRound | None:
         retained, cleaned = self._retained, self.cleaned
         goal = cleaned._replace(rules=retained.purged.rules)
         # A request is carried out only when the entries before it have become blocks.
@@ -119,7 +123,7 @@ class Cleaner:
             self._purge_scan_at = now + PURGE_SCAN_S
         ranges = cleaned.ranges_until(goal)
         if ranges or goal.requested_at > cleaned.requested_at:
-            return _Round(goal, deque(ranges))
+            return _CleaningRound(goal, deque(ranges))
         if retained.purged_at > cleaned.purged_at:
             self.due_at = self._purge_scan_at
         return None
@@ -210,7 +214,7 @@ def _skip(ranges: deque[range], seq: int) -> None:
         ranges[0] = range(seq + 1, ranges[0].stop)
 
 
-def clean_all(store: StoredLog, retained: Retained) -> None:
+def clean_all(store: StoredLog, retained: RetentionState) -> None:
     """Does at once all cleaning that is due in a log that no node runs. Raises `CorruptBlock`."""
     cleaner = Cleaner(store, retained)
     while cleaner.due_at < math.inf:
@@ -223,7 +227,7 @@ def clean_all(store: StoredLog, retained: Retained) -> None:
         raise cleaner.damage
 
 
-def drop_trimmed(store: StoredLog, retained: Retained) -> None:
+def drop_trimmed(store: StoredLog, retained: RetentionState) -> None:
     """Like `clean_all`, but only deletes the blocks that the log's own limits have passed."""
     cleaner = Cleaner(store, retained)
     while store.start().seq < min(retained.first_seq - 1, store.base().last_seq):

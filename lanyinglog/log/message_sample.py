@@ -80,4 +80,4 @@ class MessageSample:
     def _checksum(self, topic: str, first_seq: int, timestamp: int, run: bytes) -> int:
         if self._purged.hides(topic, first_seq):
             return 0
-        return crc32c(_RUN_START.pack(first_seq, timestamp) + run)
+        return int(crc32c(_RUN_START.pack(first_seq, timestamp) + run))

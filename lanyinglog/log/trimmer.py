@@ -40,7 +40,7 @@ from lanyinglog.log.message_age import Arrivals
 from lanyinglog.log.pace import Pace
 from lanyinglog.machine.audit import AuditTrail
 from lanyinglog.machine.commands import KIND_TRIM, parse_entry
-from lanyinglog.machine.compaction import Retained
+from lanyinglog.machine.compaction import RetentionState
 from lanyinglog.machine.retention import LogExtent, Retention, TrimPoint, trim_point
 from lanyinglog.machine.state_machine import StateMachine, locate_runs
 from lanyinglog.machine.state_part import RunLocation
@@ -243,7 +243,7 @@ class Trimmer:
         return now - self._steady_since
 
     # ------------------------------------------------------------------------------------------------ each node's part
-    def checkpointed(self, applied: int, retained: Retained) -> None:
+    def checkpointed(self, applied: int, retained: RetentionState) -> None:
         """Notes that a checkpoint as of the entry ``applied`` is on disk, whose state keeps ``retained``."""
         self._checkpointed, self.retained, self._goal = applied, retained, retained.first_entry
         self._room_needed = 0  # more may be hidden now

@@ -65,7 +65,7 @@ class Compaction(OneRow):
         self.first_index, self.hidden_seq, self.hidden_at, self.purged_at, self.requested_at = codec.unpack(row)
 
 
-class Retained(NamedTuple):
+class RetentionState(NamedTuple):
     """What a node has to keep, by the state as of one entry. The fields are those of `LogStart` and `Compaction`."""
 
     first_index: int = 1

@@ -37,7 +37,7 @@ from lanyinglog.machine.commands import (
     KIND_WATERMARK,
     MQTT_KINDS,
 )
-from lanyinglog.machine.compaction import Compaction, Retained
+from lanyinglog.machine.compaction import Compaction, RetentionState
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.eras import Eras
 from lanyinglog.machine.feature_level import FeatureLevel
@@ -156,9 +156,9 @@ class StateParts:
         return min(self.groups.held_seq(self.log_start.first_seq), self.mqtt.outbox.held_seq)
 
     @property
-    def retained(self) -> Retained:
+    def retained(self) -> RetentionState:
         start, compaction = self.log_start, self.compaction
-        return Retained(
+        return RetentionState(
             first_index=start.first_index,
             first_seq=start.first_seq,
             purged=self.purges.purged,

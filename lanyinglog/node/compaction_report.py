@@ -8,8 +8,6 @@ node.
 
 from __future__ import annotations
 
-import math
-
 from lanyinglog.diagnostics.reports import CompactionReport
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.service import LogService
@@ -21,7 +19,7 @@ _FULL = "its disk is full, or has reached store_bytes_max"
 
 def compaction_report(service: LogService, driver: Driver, store: StoredLog, erasing: Erasing) -> CompactionReport:
     """The node's state. It has only ``finished`` if no request is open."""
-    trimmer, cleaner = service.admin.compactors
+    trimmer, cleaner = driver.trimmer, driver.cleaner
     index = service.index
     report: CompactionReport = {"finished": min(erasing.requested_at, index.cleaning.requested_at)}
     if report["finished"] >= driver.machine.compaction.requested_at:
@@ -29,17 +27,13 @@ def compaction_report(service: LogService, driver: Driver, store: StoredLog, era
     if erasing.requested_at < cleaner.cleaned.requested_at:
         report |= {"stage": "overwriting", "progress": erasing.steps, "problem": erasing.problem}
     elif index.cleaning.requested_at < cleaner.cleaned.requested_at:
-        size = sum(segment.size for segment in index.segments)
-        report |= {"stage": "indexing", "progress": size, "problem": None}
-        if service.admin.is_storage_full:
+        report |= {"stage": "indexing", "progress": index.steps, "problem": None}
+        if not store.has_capacity():
             report["problem"] = _FULL
     elif trimmer.base.applied + 1 < driver.machine.retained.first_entry:
         report |= {"stage": "compacting", "progress": trimmer.base.applied, "problem": trimmer.stuck}
         if trimmer.lacks_room:
             report["problem"] = _FULL
     else:
-        progress = store.splices
-        if math.isfinite(cleaner.due_at):  # a scan that finds nothing to rewrite moves only this time
-            progress += round(cleaner.due_at * 1000)
-        report |= {"stage": "cleaning", "progress": progress, "problem": driver.trim_problem}
+        report |= {"stage": "cleaning", "progress": cleaner.steps, "problem": driver.trim_problem}
     return report

@@ -51,7 +51,7 @@ class Erasing:
             if self._driver.loop.installing:
                 continue
             # First, because what the cleaner reports is deleted already.
-            requested_at = self._driver.core.applier.cleaner.cleaned.requested_at
+            requested_at = self._driver.cleaner.cleaned.requested_at
             deleted, start = (self._store.bounds()[0], self._store.splices), self._store.start()
             if deleted == erased:
                 self.requested_at = requested_at

@@ -30,7 +30,7 @@ from lanyinglog.machine.commands import (
     encode_entry,
     join_transaction,
 )
-from lanyinglog.machine.compaction import Retained
+from lanyinglog.machine.compaction import RetentionState
 from lanyinglog.machine.feature_level import encode_level
 from lanyinglog.machine.groups import encode_change
 from lanyinglog.machine.state_machine import StateMachine
@@ -151,7 +151,7 @@ def test_a_leader_keeps_entries_for_a_follower_until_they_outweigh_the_tables(mo
     log.checkpoint()
     last, kept = log.store.applied(), log.core.applier.trimmer
     kept.step(last - 4, bytes_added=0)
-    kept.checkpointed(last, Retained(last - 1, SEQ_MAX))
+    kept.checkpointed(last, RetentionState(last - 1, SEQ_MAX))
     assert kept.goal(last_index=last, held=last - 3) == last - 3
 
 

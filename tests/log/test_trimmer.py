@@ -10,7 +10,7 @@ from lanyinglog.format.batch import encode_batch
 from lanyinglog.format.tables import put
 from lanyinglog.log import applier, trimmer
 from lanyinglog.machine.commands import KIND_CANCEL, KIND_DELAY
-from lanyinglog.machine.compaction import Retained
+from lanyinglog.machine.compaction import RetentionState
 from lanyinglog.machine.delayed import KEY, encode_delay
 from lanyinglog.wire.fields import SEQ_MAX
 
@@ -21,7 +21,7 @@ def trimming(rows_each: int) -> TableLog:
     for number in range(30):
         log.change(*(put("t", f"{number}.{place}", b"1") for place in range(rows_each)))
     log.checkpoint()
-    log.core.applier.trimmer.checkpointed(log.store.applied(), Retained(25, SEQ_MAX))
+    log.core.applier.trimmer.checkpointed(log.store.applied(), RetentionState(25, SEQ_MAX))
     return log
 
 

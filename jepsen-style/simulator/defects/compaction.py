@@ -8,7 +8,7 @@ from typing import Any
 
 from lanyinglog.log.cleaner import Cleaner
 from lanyinglog.log.trimmer import Trimmer
-from lanyinglog.machine.compaction import Retained
+from lanyinglog.machine.compaction import RetentionState
 from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.raft import snapshots
@@ -21,10 +21,10 @@ from simulator.defects import Change, defect
     caught_by=["blocks keep messages", "index equals scan"],
 )
 def compaction_loses_kept_messages() -> Sequence[Change]:
-    def keeps(self: Retained, topic: str, last_seq: int) -> bool:
+    def keeps(self: RetentionState, topic: str, last_seq: int) -> bool:
         return last_seq >= self.first_seq and last_seq > max([self.purged.rules.highest, *self.purged.filters.values()])
 
-    return [(Retained, "keeps", keeps)]
+    return [(RetentionState, "keeps", keeps)]
 
 
 @defect("the cleaner overlooks purged messages in blocks", caught_by=["hidden messages are erased"])

@@ -79,6 +79,8 @@ class TopicIndex:
         """Damaged entries, which stay gaps until the caller has had them repaired and removes them here."""
         self.rebuilt = 0
         """How many segments were dropped as damaged since this index was opened."""
+        self.steps = 0
+        """How many slices of merges, cleanings and gaps it has done."""
         self.wants_cut = False
         """Set it to have the oldest segment rewritten without the topics of trimmed entries. `step` resets it."""
         self.damaged_block: CorruptBlock | None = None
@@ -189,6 +191,7 @@ class TopicIndex:
             if due is not None:
                 self._merges.append(([due], self._guarded(self._clean(due))))
         if self._merges:
+            self.steps += 1
             merge = self._merges.pop()
             if advance(merge[1], budget) is None:
                 self._merges.append(merge)
@@ -197,9 +200,12 @@ class TopicIndex:
             entries = gaps[-1][:BUILD_ENTRIES_MAX]
             self._backfill = entries, self._guarded(self._build(entries, {}))
         backfill, self._backfill = self._backfill, None
-        if backfill is not None and advance(backfill[1], budget) is None:
+        if backfill is None:
+            return False
+        self.steps += 1
+        if advance(backfill[1], budget) is None:
             self._backfill = backfill
-        return backfill is not None
+        return True
 
     def _open_gaps(self, first: int, stored: int) -> list[range]:
         taken = [*map(entries_of, self._segments), *(range(index, index + 1) for index in self.unreadable)]
