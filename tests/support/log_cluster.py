@@ -30,6 +30,7 @@ from lanyinglog.mqtt.leader.retained_expiry import RETAINED_AGES
 from lanyinglog.node.drill import DrillMark
 from lanyinglog.raft.election import ElectionTiming
 from lanyinglog.raft.messages import PeerMessage, from_parts, to_parts
+from lanyinglog.store.stored_log import StoredLog
 
 TIMING = ElectionTiming(heartbeat_s=0.25, election_timeout_s=1.0)
 LINK_S = 0.001
@@ -57,9 +58,13 @@ class LogNode:
     def leads(self) -> bool:
         return self.is_alive and self.core.replica.leads
 
+    def open_store(self) -> StoredLog:
+        store = MemoryStore(self.disk)
+        store.has_capacity = lambda: self.has_space
+        return store
+
     def start(self) -> None:
-        self.store = MemoryStore(self.disk)
-        self.store.has_capacity = lambda: self.has_space
+        self.store = self.open_store()
         self.writer = InlineWriter(self.store)
         self._hooks = CoreHooks(version_of=lambda peer: self.cluster.nodes[peer].level)
         self.driver = Driver(
@@ -135,9 +140,10 @@ class LogCluster:
         size: int,
         timing: ElectionTiming,
         serve: Callable[[LogNode], Awaitable[None]] | None,
+        new_node: Callable[[LogCluster, str], LogNode] = LogNode,
     ) -> None:
         self.nursery, self.timing, self.serve = nursery, timing, serve
-        self.nodes = {f"n{n}": LogNode(self, f"n{n}") for n in range(1, size + 1)}
+        self.nodes = {f"n{n}": new_node(self, f"n{n}") for n in range(1, size + 1)}
         self.drops: Callable[[LogNode, LogNode, PeerMessage], bool] = lambda sender, receiver, message: False
         self.link_s = LINK_S
         self.wall_offset_s = 1_700_000_000.0
@@ -200,7 +206,11 @@ class LogCluster:
 
 @asynccontextmanager
 async def log_cluster(
-    size: int = 3, *, timing: ElectionTiming = TIMING, serve: Callable[[LogNode], Awaitable[None]] | None = None
+    size: int = 3,
+    *,
+    timing: ElectionTiming = TIMING,
+    serve: Callable[[LogNode], Awaitable[None]] | None = None,
+    new_node: Callable[[LogCluster, str], LogNode] = LogNode,
 ) -> AsyncIterator[LogCluster]:
     """A running cluster that has a leader."""
 
@@ -210,7 +220,7 @@ async def log_cluster(
 
     with mock.patch.object(trio.to_thread, "run_sync", without_thread):
         async with trio.open_nursery() as nursery:
-            cluster = LogCluster(nursery, size, timing, serve)
+            cluster = LogCluster(nursery, size, timing, serve, new_node)
             for node in cluster.nodes.values():
                 node.start()
             await cluster.settled()

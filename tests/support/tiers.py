@@ -94,6 +94,7 @@ _PATHS = {
         "cli/test_silent_node.py",
         "cli/test_takeover_steps.py",
         "client/test_failover_table.py",
+        "log/test_freeing_blocks.py",
         "log/test_freeing_space.py",
         # These spend minutes in other people's programs.
         "docs/test_any_backend.py",
