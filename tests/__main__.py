@@ -116,7 +116,7 @@ def _run_tier(tier: str, part: str, notes: Path) -> int:
     is_scheduled = tier in (WEEKLY, LONG)  # nobody waits for it, so it reports all failures
     while remaining and (is_scheduled or not failed):
         failed |= _run_phase(remaining.pop(0), notes / "skipped", silent_s_max=SILENT_S_MAX[tier])
-    if failed.keys().isdisjoint({"faults", "real-defects"}):
+    if failed.keys().isdisjoint({"faults", "compaction", "real-defects"}):
         shutil.rmtree(report, ignore_errors=True)
     _show_slowest(notes)
     if not is_scheduled:

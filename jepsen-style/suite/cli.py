@@ -95,8 +95,9 @@ def _complete(options: argparse.Namespace) -> None:
         _parser().error(f"the fault {name} needs {needs}")
     if workloads.PUSH in options.workload and options.logs:
         _parser().error("the workload push needs a run without --logs")
-    if workloads.BACKLOG in options.workload and (len(options.workload) > 1 or options.logs):
-        _parser().error("the workload backlog needs a run without other workloads and without --logs")
+    for name in workloads.ALONE:
+        if name in options.workload and (len(options.workload) > 1 or options.logs):
+            _parser().error(f"the workload {name} needs a run without other workloads and without --logs")
 
 
 def _usual_workloads(options: argparse.Namespace) -> tuple[str, ...]:
@@ -211,7 +212,7 @@ def _parser() -> argparse.ArgumentParser:
         "--workload",
         type=_names(workloads.ALL_NAMES),
         metavar="A,B",
-        help="only these workloads (all but push, rooms, backlog, mqtt and mqtt_once)",
+        help="only these workloads (all but push, rooms, backlog, lifetimes, mqtt and mqtt_once)",
     )
     schedule = parser.add_mutually_exclusive_group().add_argument
     schedule("--scenario", choices=sorted(SCENARIOS), metavar="NAME", help="a script instead of random faults")

@@ -26,6 +26,7 @@ GROUPED = {"queue": QUEUE, "pipeline": PIPELINE, "keyed": KEYED, "bank": ORDERS,
 FIRST_LANES = GROUPED | {name: MQTT_LANES[qos] for name, qos in workloads.MQTT.items()}
 FIRST_LANES[workloads.PUSH] = 10_000  # below the lanes that have topics of their own
 FIRST_LANES[workloads.ROOMS] = ROOM_LANES.start
+FIRST_LANES[workloads.LIFETIMES] = SPREAD
 FIRST_LANES[workloads.MATCHER] = MATCHER_LANES.start
 CONSUMER_PROCESSES = ("consumers-0", "consumers-1")
 """The processes of the group workers. Each pauses now and then, while the other continues."""

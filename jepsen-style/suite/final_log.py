@@ -50,6 +50,7 @@ class FinalLog:
     """All changes of the table of rooms."""
     entries: int = 0
     terms: int = 0
+    has_blocks: bool = False
 
     @property
     def last_seq(self) -> int:
@@ -114,6 +115,7 @@ class DataFile:
         self._store = LmdbStore.open(directory, node=node, cluster=cluster, log=directory.name, create=False)
         self.first, self.last = self._store.bounds()
         self.applied = self._store.applied()
+        self.has_blocks = self._store.has_blocks()
 
     def pairs(self, first: int, last: int) -> Iterator[tuple[Entry, EntryRecord]]:
         """Entries ``first`` to ``last`` (at most `applied`) with their records; `CorruptEntry` at a damaged one."""
@@ -163,6 +165,7 @@ def build(data_file: DataFile, differences: list[Difference]) -> FinalLog:
                     final_log.add_message(message)
     except LanyingError as error:
         differences.append(Difference(data_file.node, data_file.node, UNREADABLE, error.message))
+    final_log.has_blocks = data_file.has_blocks
     return final_log
 
 

@@ -32,6 +32,9 @@ knows).
 - ``room-push``, ``room-receive``: ``user`` got the messages ``ids``, on TCP as all of ``room`` in ``after+1 ..
   through``, or on MQTT. ``room-subscribed`` is a SUBACK.
 - ``room-refused``: ``user`` was forbidden the ``right`` in ``room``. It had asked after seq ``acked`` was acknowledged.
+- ``purge``: the topic with the number ``topic`` was purged, with the outcome ``r``.
+- ``expired``: the expiring messages up to ``seq`` have expired, and no later one will. Each node has applied that, and
+  all purges, before a poll that begins after ``t1``.
 
 A run is ``[seq, ts, id, n]``: ``n`` messages whose seqs, timestamps and ids all rise by one. A message that no workload
 wrote has id -1. ``w`` is the worker, or for writers the lane.
@@ -168,6 +171,8 @@ class History:
         """The writes of rows, by table."""
         self.row_reads: dict[str, list[Line]] = {}
         self.room_lines: list[Line] = []
+        self.purges: list[Line] = []
+        self.expired: Line | None = None
 
     @property
     def publishes(self) -> int:
@@ -241,6 +246,10 @@ class History:
             self.row_reads.setdefault(line["table"], []).append(line)
         elif line["f"].startswith("room-"):
             self.room_lines.append(line)
+        elif line["f"] == "purge":
+            self.purges.append(line)
+        elif line["f"] == "expired":
+            self.expired = line
         elif line["f"] == "push":
             self.pushes.add(push := (line["id"], line["user"], line["provider"]))
             if not line.get("renewed"):

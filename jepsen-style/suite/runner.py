@@ -25,7 +25,7 @@ import psutil
 
 from suite import faults, liveness, scenarios, schedule, workloads
 from suite.availability import Availability
-from suite.checkers import check, consumer_groups, rooms, rows
+from suite.checkers import check, consumer_groups, lifetimes, rooms, rows
 from suite.checkers.findings import Finding, Findings
 from suite.checkers.node_logs import check_child_exits, check_stalls
 from suite.client_pool import ClientPool
@@ -400,6 +400,7 @@ class Run:
         outcome.problems += inconclusive  # only now, because any problem hides phantoms
         outcome.problems += rows.untested(outcome.history, self._settings.workloads)
         outcome.problems += rooms.untested(outcome.history, self._settings.workloads)
+        outcome.problems += lifetimes.untested(outcome.history, outcome.final_log, self._settings.workloads)
         outcome.checked_s += time.monotonic() - began
         if outcome.counts:
             self._keep_data(cluster)
@@ -414,7 +415,9 @@ class Run:
             else:
                 description = f"{one.node}: entry {one.index}, compared with {one.other}: {one.description}"
                 findings.add("replica-divergence", description)
-        if self._settings.is_trimmed:
+        if workloads.LIFETIMES in self._settings.workloads:
+            lifetimes.check_lifetimes(history, findings)
+        elif self._settings.is_trimmed:
             consumer_groups.check_backlog(history, findings)
         else:
             check(history, final_log, findings)

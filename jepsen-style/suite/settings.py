@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from suite.workloads import BACKLOG
+from suite.workloads import ALONE
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,5 +33,5 @@ class Settings:
 
     @property
     def is_trimmed(self) -> bool:
-        """Whether the log has a retention limit, so that it lacks most messages in the end."""
-        return BACKLOG in self.workloads
+        """Whether the log has a retention limit or rule, so that it lacks most messages in the end."""
+        return any(name in ALONE for name in self.workloads)

@@ -19,6 +19,7 @@ SEEN_ELSEWHERE = {
     *("lost-update", "conflict-stored", "false-conflict", "not-linearizable"),  # test_row_checkers.py
     *("wrong-total", "negative-balance", "wrong-balance"),  # the same
     *("room-leak", "room-missed", "room-refused"),  # test_room_checkers.py
+    "resurrected",  # test_lifetimes_checker.py
     "wrong-fill",  # test_matcher_checker.py
     "token-survived",
     "locked-out",

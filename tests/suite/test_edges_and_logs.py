@@ -77,7 +77,7 @@ def test_the_jobs_of_all_workers_are_in_the_history_of_main(tmp_path: Path) -> N
 
 
 def test_no_other_workload_publishes_to_the_topic_of_a_group() -> None:
-    together = set(workloads.ALL_NAMES) - {workloads.BACKLOG}
+    together = set(workloads.ALL_NAMES) - set(workloads.ALONE)
     parts = lanes_of(settings_of("--workload", ",".join(together)))
     of_groups = {topic for topic, _ in GROUPS.values()}
     lanes = [(one["workload"], lane) for one in parts["writers"] for lane in one["lanes"]]

@@ -18,7 +18,7 @@ WORKERS_PER_CORE, WORKERS_MAX = 2, 8
 """There are more pytest workers than cores, because tests of real processes wait about half of the time."""
 PARTS = {
     SLOW: ("cli", "others", "checks"),
-    WEEKLY: ("tests", "defects", "faults", "checks"),
+    WEEKLY: ("tests", "defects", "faults", "compaction", "checks"),
     LONG: ("checks", "faults", "real-defects", "seeds", "lowest", "platforms", "shapes"),
 }
 """The parts of a tier can run on different machines, and together they are that tier."""
@@ -101,10 +101,12 @@ def _slow_phases(report: Path) -> list[Phase]:
 
 
 def _weekly_phases(report: Path) -> list[Phase]:
+    lifetimes = ["jepsen-style", "run", "--workload=lifetimes", "--faults=kill,power"]
     return [
         {"tests": _tests(WEEKLY)},
         {"defects": ["jepsen-style", "simulate", "--all-defects", f"--jobs={usable_cores()}"]},
         {"faults": ["jepsen-style", "run", "--workload=backlog", "--seconds=60", f"--report={report / 'faults'}"]},
+        {"compaction": [*lifetimes, "--seconds=90", f"--report={report / 'compaction'}"]},
         {"checks": ["jepsen-style", "check", "--omitted", "--quick"]},
     ]
 

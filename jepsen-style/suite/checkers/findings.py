@@ -30,6 +30,7 @@ ANOMALIES = {
     "poll-skip": "P2: a subscription went past a message that matches, without delivering it.",
     "nonmonotonic-poll": "P2: a subscription went back, or delivered a seq twice.",
     "garbled-message": "a reader got a message that is not, byte for byte, one that was sent.",
+    "resurrected": "a reader got a message that had been purged, or had expired.",
     "stale-read": "a client's read up to the newest message ended before one that this client had seen acknowledged.",
     "torn-read": "P3: a read up to the newest message ended inside a batch.",
     "job-lost": "a group has skipped a message: it was neither acknowledged nor dead-lettered.",

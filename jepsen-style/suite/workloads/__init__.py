@@ -44,7 +44,10 @@ SPANNING = "spanning"
 """It runs by default if there are several logs."""
 BACKLOG = "backlog"
 """It runs only alone, because it has the log trimmed, and the checks of all others need every message."""
-ALL_NAMES = (*NAMES, PUSH, *MQTT, SPANNING, ROOMS, BACKLOG)
+LIFETIMES = "lifetimes"
+"""It runs only alone too, because most of its messages expire or are purged."""
+ALONE = (BACKLOG, LIFETIMES)
+ALL_NAMES = (*NAMES, PUSH, *MQTT, SPANNING, ROOMS, *ALONE)
 IN_EACH_LOG = ("append", "atomic", "idempotent", "recency", "tail", "replay", "mixed", "mqtt")
 """Those that run once more in each log besides ``main``."""
 CONNECT_EARLY = ("append", "atomic", "mixed")
