@@ -1,6 +1,6 @@
 """The commands ``list``, ``run``, ``compare``, ``since``, ``single``, ``push``, ``import``, ``mqtt``, ``scale``,
-``calls``, ``conditions``, ``history``, ``outbox``, ``overload``, ``presence``, ``reads``, ``rooms``, ``shapes``,
-``learning`` and ``report``.
+``calls``, ``compaction``, ``conditions``, ``history``, ``outbox``, ``overload``, ``presence``, ``reads``, ``rooms``,
+``shapes``, ``learning`` and ``report``.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from types import ModuleType
 from benchmarks import overload
 from benchmarks.commands import (
     calls,
+    compaction,
     conditions,
     history,
     learning,
@@ -60,6 +61,7 @@ def main(arguments: Sequence[str]) -> int:
         others |= {"conditions": partial(_parts, conditions), "outbox": partial(_parts, outbox)}
         others |= {"history": partial(_parts, history), "presence": partial(_parts, presence)}
         others |= {"rooms": _rooms, "shapes": _shapes, "overload": partial(_parts, overload)}
+        others |= {"compaction": partial(_parts, compaction)}
         return others.get(options.command, _measure)(options)
     except BenchmarkError as error:
         print(error, file=sys.stderr)
@@ -127,6 +129,8 @@ def _parser(*, with_shapes: bool) -> argparse.ArgumentParser:
     in_parts = {brokers: mqtt.PARTS, scaled: scale_out.PARTS, guarded: conditions.PARTS, relayed: outbox.PARTS}
     paged = commands.add_parser("history", help="a page of history deep in a large log, and at the end of a small one")
     in_parts[paged] = history.PARTS
+    aged = commands.add_parser("compaction", help="the disk, reads and restarts of a shop that has aged by three years")
+    in_parts[aged] = compaction.PARTS
     watched = commands.add_parser("presence", help="the cost of quiet rooms, and false events after failures")
     in_parts[watched] = presence.PARTS
     crowded = commands.add_parser(
