@@ -65,7 +65,7 @@ def _simulated(name: str) -> Callable[[], Sequence[Change]]:
     def changes() -> Sequence[Change]:
         from simulator.defects import DEFECTS as simulated
 
-        for module in ("raft", "log", "access", "edges", "conditional_writes", "holds"):
+        for module in ("raft", "log", "access", "edges", "conditional_writes", "holds", "compaction"):
             importlib.import_module(f"simulator.defects.{module}")
         return simulated[name].changes()
 
@@ -558,6 +558,13 @@ DEFECTS: dict[str, Defect] = {
         _simulated("hold_ignores_jobs"),
         workloads=("backlog",),
         caught_by=["job-lost"],
+    ),
+    "compacts-kept-messages": Defect(
+        "compaction leaves out messages that are neither purged nor expired",
+        (),
+        _simulated("compaction_loses_kept_messages"),
+        workloads=("lifetimes",),
+        caught_by=["lost-write"],
     ),
     "shows-proposals": Defect(
         "readers at a leader see messages that are not committed yet",
