@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 
 import structlog
 import trio
@@ -54,17 +54,19 @@ class _RuleProgress:
     """The end of its newest run up to ``searched_seq``, which are all older than its age."""
 
 
+def _decides(rules: Rules, topics: str, topic: str) -> bool:
+    """Whether the rule ``topics`` decides for ``topic``."""
+    rule = rules.deciding(topic)
+    return rule is not None and rule.topics == topics
+
+
 class _NewestRun(BackwardCount):
     """Searches for the newest readable run of the rule ``topics`` that lies wholly from after ``after`` to ``end``."""
 
     def __init__(self, topics: str, purged: Purged, *, after: int, end: int) -> None:
         super().__init__(end=end, left=1, filters=(topics,), purged=purged, after=after)
         self._last = end
-        self._matches = self._is_of_rule
-
-    def _is_of_rule(self, topic: str) -> bool:
-        rule = self._purged.rules.deciding(topic)
-        return rule is not None and rule.topics in self.filters
+        self._matches = partial(_decides, purged.rules, topics)  # a method would be a cycle (`process.gc_tuning`)
 
     def wants(self, topic: str, first_seq: int, count: int) -> bool:
         return first_seq + count - 1 <= self._last and super().wants(topic, first_seq, count)

@@ -6,12 +6,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+from support.cycles import without_collector
 from support.groups.shop import Shop
 from support.log_cluster import log_cluster
 
 from lanyinglog.format import codec
 from lanyinglog.format.default_rules import DEFAULT_TOPICS
 from lanyinglog.format.retention_rules import RULES_MAX
+from lanyinglog.log.watermarks import _NewestRun
 from lanyinglog.wire.replies import FRAME_BYTES_MAX
 
 pytestmark = pytest.mark.trio
@@ -45,6 +47,15 @@ async def test_a_watermark_is_the_end_of_the_newest_old_run_of_its_own_topics(au
         assert not any(log.watermarks.values())
         await trio.sleep(5)
         assert log.watermarks == {">": 5, "orders.>": 0, "chat.>": 3, "unused": 0}
+
+
+async def test_the_search_for_a_watermark_is_freed_without_the_collector(autojump_clock):
+    async with open_log() as log:
+        await log.rule_set("ticks", 1)
+        await log.publish("ticks")
+        with without_collector(_NewestRun) as searches:
+            await trio.sleep(5)
+            assert (log.watermarks["ticks"], searches()) == (1, 0)
 
 
 async def test_a_watermark_moves_at_once_after_its_rule_is_set_and_then_once_a_minute(autojump_clock):
