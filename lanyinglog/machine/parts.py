@@ -121,6 +121,10 @@ class StateParts:
         """Since the last checkpoint. Tables are not among the `PARTS`, because they are never loaded."""
         self._feature_level: FeatureLevel = self.parts[FeatureLevel]
 
+    def detach(self) -> None:
+        """Breaks the reference cycles among the parts. No entry may be applied afterwards."""
+        del self.rules.log_start, self.rules.held_seq
+
     @property
     def level(self) -> int:
         """The log's feature level (`machine.feature_level`)."""

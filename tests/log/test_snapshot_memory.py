@@ -8,12 +8,14 @@ from raft.cluster import batch
 from support.cycles import without_collector
 from support.log_cluster import log_cluster
 
+from lanyinglog.machine.groups import Groups
 from lanyinglog.machine.state_machine import StateMachine
 
 
 @pytest.mark.trio
-async def test_a_snapshot_frees_the_state_that_it_replaces(autojump_clock) -> None:
-    with without_collector(StateMachine) as count:
+@pytest.mark.parametrize("kind", [StateMachine, Groups])
+async def test_a_snapshot_frees_the_state_that_it_replaces(autojump_clock, kind) -> None:
+    with without_collector(kind) as count:
         async with log_cluster() as cluster:
             behind, service = cluster.followers[0], cluster.leader.service
             await service.admin.log_set(messages=1)
