@@ -35,7 +35,7 @@ LANES = 32
 SIZES = (1, 1, 2, 3, 6)
 ALL_TOPICS = "suite.>"
 AGES_S = (2, 6)
-"""Each change of the age moves the watermark at once. Otherwise it moves only once a minute."""
+"""Each change of the age moves the watermark at once."""
 OPERATOR_S = (0.1, 1.0)
 READERS = 3
 """Several, because each waits for a while at a node that is down."""
