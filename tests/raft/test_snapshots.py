@@ -254,7 +254,7 @@ def entry(index: int, term: int = 1) -> Entry:
 def sink(last: int = 3, *, commit: int = 1) -> SnapshotSink:
     store = MemoryStore()
     store.write(Writes(entries=[entry(index) for index in range(1, last + 1)], hard_state=HardState(5, None, commit)))
-    return SnapshotSink(Journal(store, cache_bytes_max=0))
+    return SnapshotSink(Journal(store, cache_bytes_max=0), store)
 
 
 OFFER = Offer(5, 10, 20, 200, 2)

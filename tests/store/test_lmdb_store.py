@@ -152,7 +152,7 @@ def test_another_format_version_is_refused_by_name(directory: Path) -> None:
     written(directory)
     with tampering(directory) as at:
         at[b"txn"].put(layout.FORMAT_KEY, layout.encode_format(9), db=at[layout.META])
-    with pytest.raises(StoreError, match="storage format 9; this program reads 3 to 6"):
+    with pytest.raises(StoreError, match="storage format 9; this program reads 3 to 8"):
         open_store(directory)
 
 
