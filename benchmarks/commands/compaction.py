@@ -131,16 +131,19 @@ class _Shop:
         for _ in range(orders // ENTRY_ORDERS):
             await self.write([self.order(users[self.orders % len(users)]) for _ in range(ENTRY_ORDERS)])
 
-    async def begin_compaction(self) -> int:
-        """Requests that all entries become blocks, by purging a message after them. Returns the request."""
+    async def make_all_due(self) -> None:
+        """Lets the next request turn all entries into blocks, by purging a message after them."""
         await self.write([("scrap", b"")])
         await self.client.purge("scrap")
+
+    async def begin_compaction(self) -> int:
         return int((await self.client.ask("log_compact"))["request"])
 
     async def reports(self) -> list[dict[str, Any]]:
         return [row.get("health", {}).get("compaction", {}) for row in await self.client.status()]
 
     async def compact(self) -> None:
+        await self.make_all_due()
         await self.wait_compacted(await self.begin_compaction())
 
     async def wait_compacted(self, request: int) -> None:
@@ -263,7 +266,8 @@ async def _publish_p99_ms(client: lanyinglog.Client, seconds: float) -> float:
 
 
 async def _compare_publishes(shop: _Shop, sizes: Sizes, log: Log) -> None:
-    await _publish_p99_ms(shop.client, sizes.publish_s / 8)  # to warm up
+    await shop.make_all_due()
+    await _publish_p99_ms(shop.client, sizes.publish_s)  # to warm up, and for the count of messages after the purge
     alone = await _publish_p99_ms(shop.client, sizes.publish_s)
     await shop.begin_compaction()
     beside = await _publish_p99_ms(shop.client, sizes.publish_s)

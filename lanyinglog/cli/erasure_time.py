@@ -29,6 +29,8 @@ ERASURE_S_PER_GB = 180
 way, and the next."""
 PURGE_S = 86_400
 """The time from a purge until no block has its messages. It covers the pause between two scans of `log.cleaner`."""
+PURGE_S_PER_GB = 3_600
+"""The further time for each GB of a data file. A purge may compact all of it, at the pace of a busy log."""
 COMPACTION_S = 3_600
 """The time from a message's expiry until it is compacted (`log.compaction_plan`)."""
 USER_TOPICS = ("$push.>", "$table.push.>")
@@ -91,7 +93,7 @@ def erasure_of_purge(info: Mapping[str, Any], now: float) -> Erasure:
         return at, f"{words}. From feature level {COMPACTION_SINCE} on, a purge is erased within about a day"
     if info.get("problem"):
         return _stopped_by_damage(info)
-    at = _overwritten_at(info, now + PURGE_S)
+    at = _overwritten_at(info, now + PURGE_S + PURGE_S_PER_GB * info["file_bytes"] / 1e9)
     limits_at, _ = by_limits
     if limits_at is not None and not info.get("held_for"):
         at = min(at, limits_at)

@@ -30,10 +30,11 @@ _WINDOW_LOG = 26  # 64 MiB, the largest body
 
 
 class _Compressors(threading.local):
-    """Holds a zstd compressor for each thread, because one can serve one thread only, and has tables of a megabyte."""
+    """Holds zstd's contexts for each thread, because one can serve one thread only, and has tables of a megabyte."""
 
     def __init__(self) -> None:
         self.zstd = zstandard.ZstdCompressor(level=1, write_content_size=True)
+        self.unzstd = zstandard.ZstdDecompressor()
 
 
 _compressors = _Compressors()
@@ -87,7 +88,7 @@ def _unzstd(body: bytes, decoded_bytes: int) -> bytes:
         # zstd allocates the size that the frame states, so it must be the one that was limited before.
         if zstandard.frame_content_size(body) != decoded_bytes:
             raise BadBatch("a run's zstd frame and its header differ about the decompressed length")
-        return zstandard.ZstdDecompressor().decompress(body, allow_extra_data=False)
+        return _compressors.unzstd.decompress(body, allow_extra_data=False)
     except zstandard.ZstdError as error:
         raise BadBatch(f"a run's body can't be decompressed: {error}") from error
 

@@ -56,7 +56,7 @@ class Cleaner:
         self.cleaned = Cleaned() if row is None else Cleaned.decode(row)
         self._round: _CleaningRound | None = None
         self._purge_scan_at = -math.inf
-        self._pace = Pace()
+        self.pace = Pace()
         self.due_at = math.inf
         self.wants_write = False
         self.steps = 0
@@ -78,7 +78,7 @@ class Cleaner:
     def _look_again(self) -> None:
         has_request = self._retained.requested_at > self.cleaned.requested_at
         if not self.wants_write and self.damage is None and (has_request or self._store.has_blocks()):
-            self.due_at = min(self.due_at, self._pace.resumes_at)
+            self.due_at = min(self.due_at, self.pace.resumes_at)
 
     def scan(self, now: float, last_index: int) -> None:
         """Looks for the next thing to write, in a few blocks at most."""
@@ -89,11 +89,11 @@ class Cleaner:
         except CorruptBlock as damage:
             self.damage = damage
             return
-        self._pace.note_step(now, last_index)
+        self.pace.note_step(now, last_index)
         if self._round is not None or self.wants_write:
             self.steps += 1
         if self._round is not None and not self.wants_write:
-            self.due_at = self._pace.resumes_at
+            self.due_at = self.pace.resumes_at
 
     def _scan(self, blocks: StoredBlocks, now: float) -> bool:
         """Continues the round, or begins one. Returns whether it needs a write."""
@@ -152,7 +152,7 @@ class Cleaner:
             with self._store.blocks() as blocks:
                 if self._trimmed_seq(blocks) > blocks.state.start.seq:
                     return Writes(splice=self._drop_trimmed(blocks))
-                self._pace.note_step(now, last_index)
+                self.pace.note_step(now, last_index)
                 return self._clean(blocks)
         except CorruptBlock as damage:
             self.damage = damage

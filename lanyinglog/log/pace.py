@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 PAUSE_S = 0.025
-"""The pause after a step while the log grows. A step takes a few milliseconds, so most publishes meet none."""
+"""The shortest pause after a step while the log grows."""
+PAUSE_S_MAX = 1.0
+STEP_PAUSES = 12
+"""The pause after a write, as a multiple of its time. So a slow disk or a busy processor is left alone for longer."""
 
 
 class Pace:
@@ -11,14 +14,24 @@ class Pace:
 
     def __init__(self) -> None:
         self.resumes_at = 0.0
-        self.last_index = 0
-        """The log's last entry at the last step."""
+        self._last_index = 0  # the log's last entry at the last step
         self._busy_until = 0.0
+        self._began_at = 0.0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the log had grown shortly before the last step."""
+        return self._began_at < self._busy_until
 
     def note_step(self, now: float, last_index: int) -> None:
-        if last_index != self.last_index:
+        """Notes that a step begins."""
+        if last_index != self._last_index:
             self._busy_until = now + 4 * PAUSE_S
-        self.last_index = last_index
+        self._last_index, self._began_at = last_index, now
+        self.note_written(now)
+
+    def note_written(self, now: float) -> None:
+        """Notes that the last step is on disk."""
         self.resumes_at = now
-        if now < self._busy_until:
-            self.resumes_at += PAUSE_S
+        if self.is_busy:
+            self.resumes_at += min(max(PAUSE_S, STEP_PAUSES * (now - self._began_at)), PAUSE_S_MAX)

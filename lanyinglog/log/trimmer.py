@@ -52,8 +52,11 @@ from lanyinglog.wire.fields import SEQ_MAX
 STEP_ENTRIES_MAX = 64
 STEP_BYTES_MAX = 1 << 20
 """The bytes that one write removes. If it adds more than half of that, it removes twice what it adds, to keep up."""
-COMPACTED_BYTES_MAX = 128 << 10
-"""The same for a step of compaction, which also compresses them."""
+COMPACTED_BYTES_MAX = 48 << 10
+"""The same for a step of compaction in a log that grows. It also compresses them, which takes about 2 ms."""
+IDLE_COMPACTED_BYTES_MAX = 256 << 10
+KEEP_UP = 1.25
+"""However long its pauses are, compaction removes this many times the bytes that publishes add."""
 STEP_ROWS_MAX = 1_024
 """A step ends at the entry that brings the changed rows to this limit, which takes about 5 ms. But it always deletes
 twice what the write adds.
@@ -101,8 +104,8 @@ class Trimmer:
         """What the last checkpoint on disk keeps."""
         self._goal = self.retained.first_entry
         self._stored_first_seq = store.start().seq + 1
-        self._pace = Pace()
-        self._paced_bytes = machine.end_bytes  # where the log ended at the last step of compaction
+        self.pace = Pace()
+        self._rests_until_bytes = 0.0  # where the log ends when the next step is needed to keep up
         self._room_needed = 0
         self._checkpointed = store.applied()
         self._clock_offset_ns: float | None = None
@@ -262,20 +265,13 @@ class Trimmer:
         """Whether compaction waits, because its next step would grow a file that is full."""
         return self._room_needed > max(0, self._store.room.bytes) and self.is_compacting
 
-    def rests(self, now: float, last_index: int) -> bool:
-        """Whether compaction pauses, to leave time for publishes. It still removes twice what they add."""
+    def rests(self, now: float) -> bool:
+        """Whether compaction pauses, to leave time for publishes."""
         if not self.is_compacting:
             return False
         if self.lacks_room:
             return True
-        has_grown = 2 * (last_index - self._pace.last_index) >= STEP_ENTRIES_MAX
-        has_grown = has_grown or 2 * (self._machine.end_bytes - self._paced_bytes) >= COMPACTED_BYTES_MAX
-        return now < self._pace.resumes_at and not has_grown
-
-    def note_step(self, now: float, last_index: int) -> None:
-        """Notes when a `step` was taken, and the log's last index then."""
-        self._pace.note_step(now, last_index)
-        self._paced_bytes = self._machine.end_bytes
+        return now < self.pace.resumes_at and self._machine.end_bytes < self._rests_until_bytes
 
     def goal(self, *, last_index: int, held: int | None) -> int:
         """The index before which entries may be deleted, or 0. A leader keeps entries from ``held`` on if it can."""
@@ -336,9 +332,13 @@ class Trimmer:
         if self.damage is not None or goal <= base.applied + 1:
             return None
         last = min(goal - 1, base.applied + STEP_ENTRIES_MAX)
-        bytes_max = COMPACTED_BYTES_MAX
+        bytes_max = STEP_BYTES_MAX
         if not self.is_compacting:
-            last, bytes_max = min(last, self.retained.first_index - 1), STEP_BYTES_MAX
+            last = min(last, self.retained.first_index - 1)
+        elif self.pace.is_busy:
+            bytes_max = COMPACTED_BYTES_MAX
+        else:
+            bytes_max = IDLE_COMPACTED_BYTES_MAX
         try:
             entries = self._store.entries(base.applied + 1, last, bytes_max=max(bytes_max, 2 * bytes_added))
             # The log may begin there soon, and then the term of this entry must be readable.
@@ -348,7 +348,7 @@ class Trimmer:
         except CorruptEntry as error:
             self.damage = error
             return None
-        removed = 0
+        removed, end_bytes = 0, base.end_bytes
         kept: list[KeptRun] = []
         for entry in entries:
             kept += self._kept_runs(entry, base.apply(entry.index, entry.command).runs)
@@ -358,6 +358,7 @@ class Trimmer:
         if self.obstacle is not None and int(self.obstacle.hint or 0) <= base.applied:
             self.obstacle = None  # its entry is removed now
         base.parts[AuditTrail].erase_personal(base.applied + 1)  # an idle log's base never reaches the trim itself
+        self._rests_until_bytes = self._machine.end_bytes + (base.end_bytes - end_bytes) / KEEP_UP
         changes = base.take_checkpoint()
         splice = self._splice(Boundary(base.last_seq, base.applied, base.last_timestamp), kept)
         return Trim(base.applied + 1, base.last_seq, base.last_timestamp, changes.rows, changes.postings, splice)
