@@ -35,6 +35,7 @@ COMPACTION_S = 3_600
 """The time from a message's expiry until it is compacted (`log.compaction_plan`)."""
 USER_TOPICS = ("$push.>", "$table.push.>")
 """The topics whose messages have what ``user forget`` deletes."""
+_COPIES = "Copies in $dead.GROUP and $table.mqtt.retained stay until the messages of those topics expire"
 _MINUTES = len("2026-12-17 07:27")
 _NS = 10**9
 
@@ -98,7 +99,7 @@ def erasure_of_purge(info: Mapping[str, Any], now: float) -> Erasure:
     if limits_at is not None and not info.get("held_for"):
         at = min(at, limits_at)
     sooner = command("log compact", options=_log_options(info))
-    return at, f"{_erases(info, at)}, or at once with {sooner}. Backups made until then may keep it"
+    return at, f"{_erases(info, at)}, or at once with {sooner}. Backups made until then may keep it. {_COPIES}"
 
 
 def erasure_of_user(info: Mapping[str, Any], now: float) -> Erasure:

@@ -20,7 +20,7 @@ from lanyinglog.format.routes import Routes
 
 DEFAULT_AGE_S = 28 * 86_400
 PUSH_TOPICS = "$push.>"
-DEFAULT_TOPICS = (PUSH_TOPICS, "$table.push.>", "$table.lanyinglog.>", "$mqtt.>", "_reply.>")
+DEFAULT_TOPICS = (PUSH_TOPICS, "$table.push.>", "$table.lanyinglog.>", "$table.mqtt.>", "$mqtt.>", "_reply.>")
 
 
 def listed_rules(rules: Rules, routes: Routes, log: str) -> list[TopicRule]:

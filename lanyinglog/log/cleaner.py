@@ -10,13 +10,14 @@ Invariants
 
 1. It removes only what a checkpoint on this disk hides. So after a restart, the state explains every gap.
 2. It never uses the topic index, which may have gaps.
-3. A damaged block stops it until that is repaired, so it never reports a round that has skipped one.
+3. A damaged block stops the rounds until it is repaired or trimmed, so it never reports a round that has skipped one.
 """
 
 from __future__ import annotations
 
 import math
 from collections import deque
+from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
@@ -73,11 +74,13 @@ class Cleaner:
             # A peer's blocks may have what this node has cleaned already.
             self.cleaned, self._round, self.damage = Cleaned(), None, None
             self._purge_scan_at, self.wants_write = -math.inf, False
+        if self.damage is not None and self.damage.last_seq <= self._store.start().seq:
+            self.damage = None
         self._look_again()
 
     def _look_again(self) -> None:
         has_request = self._retained.requested_at > self.cleaned.requested_at
-        if not self.wants_write and self.damage is None and (has_request or self._store.has_blocks()):
+        if not self.wants_write and (has_request or self._store.has_blocks()):
             self.due_at = min(self.due_at, self.pace.resumes_at)
 
     def scan(self, now: float, last_index: int) -> None:
@@ -92,11 +95,13 @@ class Cleaner:
         self.pace.note_step(now, last_index)
         if self._round is not None or self.wants_write:
             self.steps += 1
-        if self._round is not None and not self.wants_write:
+        if self._round is not None and self.damage is None and not self.wants_write:
             self.due_at = self.pace.resumes_at
 
     def _scan(self, blocks: StoredBlocks, now: float) -> bool:
         """Continues the round, or begins one. Returns whether it needs a write."""
+        if self.damage is not None:
+            return False
         if self._round is None:
             self._round = self._next_round(blocks, now)
         if self._round is None:
@@ -143,7 +148,10 @@ class Cleaner:
 
     def _trimmed_seq(self, blocks: StoredBlocks) -> int:
         """The seq up to which the log's own limits let blocks go."""
-        return min(self._retained.first_seq - 1, blocks.state.base_seq)
+        seq = min(self._retained.first_seq - 1, blocks.state.base_seq)
+        if self.damage is not None and self.damage.after < seq < self.damage.last_seq:  # that block can't be cut
+            return self.damage.after
+        return seq
 
     def step(self, now: float, last_index: int) -> Writes:
         """Returns the cleaner's part of the next write, which must have no trim. No other write may be under way."""
@@ -156,11 +164,17 @@ class Cleaner:
                 return self._clean(blocks)
         except CorruptBlock as damage:
             self.damage = damage
+            self._look_again()  # it may be trimmed, or lie after blocks that are
             return Writes()
 
     def _drop_trimmed(self, blocks: StoredBlocks) -> Splice:
         start, trimmed_seq = blocks.state.start, self._trimmed_seq(blocks)
-        last = _first(blocks, start.seq, trimmed_seq, DROPPED_BLOCKS_MAX, DROPPED_BYTES_MAX)[-1]
+        goal = trimmed_seq
+        if self.damage is not None and self.damage.last_seq <= trimmed_seq:
+            if self.damage.after <= start.seq:
+                return _drop_damaged(blocks, self.damage)
+            goal = self.damage.after
+        last = _first(blocks, start.seq, goal, DROPPED_BLOCKS_MAX, DROPPED_BYTES_MAX)[-1]
         if last.end.seq < trimmed_seq:
             # The block's last entry may go on in the next block.
             return Splice(start.seq, last.end.seq, start=last.end._replace(entry=max(start.entry, last.end.entry - 1)))
@@ -193,6 +207,15 @@ class Cleaner:
         kept = [run for block in old for run in block.runs() if not hides(run.topic, run.last_seq)]
         new = pack_blocks(old[0].after, old[-1].end, kept)
         return Writes(splice=Splice(old[0].after, old[-1].end.seq, [(block.key, block.value) for block in new]))
+
+
+def _drop_damaged(blocks: StoredBlocks, damage: CorruptBlock) -> Splice:
+    """Drops the first block, which can't be read. Its times are not known, so later ones stand for them."""
+    start, timestamp = blocks.state.start, blocks.state.base_timestamp
+    with suppress(CorruptBlock):
+        later = (run for block in blocks.following(damage.last_seq, blocks.state.base_seq) for run in block.runs())
+        timestamp = next((run.timestamp - 1 for run in later), timestamp)
+    return Splice(start.seq, damage.last_seq, start=Boundary(damage.last_seq, start.entry, timestamp))
 
 
 def _first(blocks: StoredBlocks, after: int, last_seq: int, blocks_max: int, bytes_max: int) -> list[Block]:

@@ -4,7 +4,8 @@ It compacts the entries up to the newest hidden message, but leaves those of the
 archivers. When space is short, it requests all that is due.
 
 A limit on bytes must not remove readable messages while hidden ones take the space. So before each trim by that limit,
-this node carries out one request, if anything was hidden since the last.
+this node carries out one request, if anything was hidden since the last. Only one, because watermarks may move faster
+than requests end.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class CompactionPlan:
         self._cleaner = cleaner
         self._record = record
         self._due_at = -math.inf
-        self._may_trim = False  # whether a request was made since the last trim by bytes
+        self._awaits_request = False  # whether this leader has made a request, after which the limit applies once
         self.suspends_byte_limit = False
         """Whether the limit on bytes has to wait for a request, as of the last `proposal`."""
 
@@ -47,15 +48,15 @@ class CompactionPlan:
             return None
         limit = self._machine.log_start.retention.bytes
         is_over_limit = limit is not None and self._trimmer.bytes_kept > limit
-        if not is_over_limit:
-            self._may_trim = False
-        if is_full or (is_over_limit and not self._may_trim):
+        if is_full or (is_over_limit and not self._awaits_request):
             request = self.request()
             # Messages may have been hidden while the last request was on its way, and then that did not cover them.
             if compaction.hidden_at > compaction.requested_at or request.first_index > self._first_entry:
-                self._may_trim = self.suspends_byte_limit = True
+                self._awaits_request = self.suspends_byte_limit = True
                 return request
         self.suspends_byte_limit = is_over_limit and self._is_under_way
+        if not self.suspends_byte_limit:
+            self._awaits_request = False
         if now < self._due_at:
             return None
         first_index = self._first_to_keep(self._is_recent(now, wall_ns))
@@ -64,10 +65,8 @@ class CompactionPlan:
         self._due_at = now + INTERVAL_S
         return Compact(first_index)
 
-    def note_trim(self) -> None:
-        """Notes that a trim was proposed."""
-        if not self.suspends_byte_limit:
-            self._may_trim = False
+    def lose_leadership(self) -> None:
+        self._awaits_request = False
 
     def request(self) -> Compact:
         """The command that has all hidden messages removed at once."""

@@ -248,8 +248,13 @@ class Trimmer:
     # ------------------------------------------------------------------------------------------------ each node's part
     def checkpointed(self, applied: int, retained: RetentionState) -> None:
         """Notes that a checkpoint as of the entry ``applied`` is on disk, whose state keeps ``retained``."""
-        self._checkpointed, self.retained, self._goal = applied, retained, retained.first_entry
+        self._checkpointed, self.retained, self._goal = applied, retained, max(self._goal, retained.first_entry)
         self._room_needed = 0  # more may be hidden now
+
+    def compact_before(self, index: int) -> bool:
+        """Raises the goal to ``index``, where a leader's entries begin. Returns whether there are steps to take now."""
+        self._goal = max(self._goal, index)
+        return not self.lacks_room and self.goal(last_index=self._store.bounds()[1], held=None) > 0
 
     @property
     def wants_step(self) -> bool:
@@ -284,6 +289,9 @@ class Trimmer:
                 excess = self._store.record(goal - 1).end_bytes - self.base.end_bytes
             except CorruptEntry as error:
                 self.obstacle, excess = error, 0
+            limit = self._machine.log_start.retention.bytes
+            if limit is not None and self.is_compacting:  # the limit waits for this, while the log grows
+                excess = max(excess, self.bytes_kept - limit)
             goal = goal if excess > self.excess_bytes_max else held
         return goal if goal > first else 0
 

@@ -174,7 +174,7 @@ class Replica:
 
     def detach(self) -> None:
         """Drops the cached entries and the reference to the caller's state machine, after `installed`."""
-        del self._apply, self.trimmed_at
+        del self._apply, self.trimmed_at, self.sink.compact_before
         self.journal.drop_cache()
 
     # These properties are read many times for each entry, and `attrgetter` saves a Python call.

@@ -15,7 +15,8 @@ has to, its next response is a new offer, and the follower starts over. So does 
 old log until the last chunk has arrived.
 
 If the leader has blocks, the follower first fetches those that follow its own (`block_copies`). They are valid whatever
-the base is, so it keeps them when it starts over.
+the base is, so it keeps them when it starts over. Before that it compacts its own entries, or it would need the space
+for their messages twice.
 
 Invariants
 
@@ -27,6 +28,7 @@ Invariants
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -137,6 +139,8 @@ class SnapshotSink:
     def __init__(self, journal: Journal, store: StoredLog) -> None:
         self._journal = journal
         self._store = store
+        self.compact_before: Callable[[int], bool] = lambda index: False
+        """Has the entries before an index compacted, and returns whether that is still under way."""
         self._has_blocks = False
         self._blocks: Splice | None = None
         self._is_writing_blocks = False
@@ -185,6 +189,8 @@ class SnapshotSink:
         elif sender == self._source and now - self._asked_at < ASK_AGAIN_S:
             # The leader repeats its offer at each rejected append, while the chunk is still on its way.
             return None
+        if self._lacks_blocks(head) and self.compact_before(head.first):
+            return None  # the leader repeats its offer
         self._source = sender
         return self._ask(offer.term, now)
 

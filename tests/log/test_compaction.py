@@ -9,11 +9,16 @@ from support.groups.shop import open_shop
 from support.log.compacting_log import CompactingLog, compacting_log, messages_in
 from support.log.conditional_batches import is_conflict, message, topic, write
 
+from lanyinglog.errors import StorageFull
 from lanyinglog.format.history import PageEnd
 from lanyinglog.format.results import Stored
 from lanyinglog.log import compaction_plan
 from lanyinglog.log.page import BackwardPage
 from lanyinglog.log.topic_index.segment import topic_of
+from lanyinglog.raft.snapshots import SnapshotSource
+from lanyinglog.store import layout
+from lanyinglog.store.blocks import pack_blocks
+from lanyinglog.store.types import Splice, Writes
 
 pytestmark = pytest.mark.trio
 
@@ -56,6 +61,39 @@ async def test_a_node_that_was_down_during_a_purge_gets_blocks_without_its_messa
         assert "orders.u1" not in {run.topic for block in log.blocks(away) for run in block.runs()}
 
 
+async def test_a_node_that_returns_fetches_no_message_that_its_own_entries_have(autojump_clock, monkeypatch):
+    asked, answer = [], SnapshotSource.answer_blocks
+
+    def note_and_answer(source, sender, fetch, now, *, trimmed_at):
+        asked.append(fetch.after)
+        return answer(source, sender, fetch, now, trimmed_at=trimmed_at)
+
+    monkeypatch.setattr(SnapshotSource, "answer_blocks", note_and_answer)
+    async with compacting_log(3) as log:
+        await log.trade(30)
+        await trio.sleep(10)
+        away = log.cluster.followers[0]
+        away.kill()
+        await compact_orders(log, rounds=10)
+        away.start()
+        await log.cluster.settled()
+        assert min(asked) >= 3 * 28
+        assert await messages_in(away.service.reader) == log.kept
+
+
+async def test_a_new_era_drops_the_blocks_of_an_unfinished_snapshot(autojump_clock):
+    async with compacting_log() as log:
+        await compact_orders(log)
+        store, last = log.node.store, log.blocks()[-1]
+        foreign = last.runs()[-1]._replace(first_seq=last.end.seq + 1, last_seq=last.end.seq + 1)
+        blocks = pack_blocks(last.after, foreign.end, [*last.runs(), foreign])
+        pairs = [(block.key, block.value) for block in blocks]
+        store.write(Writes(splice=Splice(last.after, foreign.last_seq, pairs, peer_applied=10**6)))
+        store.write(Writes(begins_era=True))
+        assert (store.blocks_end(), store.peer_applied()) == (store.base().last_seq, store.bounds()[1])
+        assert [run.first_seq for block in log.blocks() for run in block.runs()] == [seq for seq, *_ in log.kept]
+
+
 async def test_without_a_request_entries_are_compacted_once_they_are_no_longer_recent(autojump_clock, monkeypatch):
     monkeypatch.setattr(compaction_plan, "RECENT_S", 30.0)
     async with compacting_log() as log:
@@ -85,6 +123,52 @@ async def test_a_byte_limit_compacts_expired_messages_first_and_then_trims_among
         assert 25 <= len(left) <= 42
         assert left == log.kept[-len(left) :]
         assert log.node.store.start().seq == log.service.reader.first_seq - 1
+
+
+async def test_a_purge_that_ends_a_hold_is_compacted_before_the_byte_limit_applies(autojump_clock):
+    async with open_shop(limit=None) as shop:
+        log = CompactingLog(shop.node.cluster)
+        await log.publish("chat")
+        for topic in ["orders.u0"] * 30 + ["junk"] * 60:
+            await log.publish(topic, size=30_000)
+        await shop.service.admin.log_set(bytes=1_500_000)
+        await log.expire("chat", 1)
+        await trio.sleep(30)
+        await log.purge("junk")
+        await shop.admin.group_seek("billing", "new", 1)
+        await trio.sleep(30)
+        assert log.node.core.applier.trimmer.bytes_kept <= 1_500_000
+        assert await log.read() == log.kept
+
+
+async def test_a_follower_that_cannot_write_does_not_suspend_the_byte_limit_for_ever(autojump_clock):
+    def refuse(writes):
+        raise StorageFull("the disk is full")
+
+    async with compacting_log(3) as log:
+        await log.service.admin.log_set(bytes=2_000_000)
+        await log.trade(5)
+        follower = log.cluster.followers[0]
+        follower.store.write, follower.has_space = refuse, False
+        await log.trade(2)
+        await log.purge("cards.u1")
+        for _ in range(60):
+            await log.publish("orders.u0", size=100_000)
+            await trio.sleep(0.2)
+        await trio.sleep(20)
+        assert log.node.core.applier.trimmer.bytes_kept <= 2_600_000
+
+
+async def test_a_block_that_no_node_has_goes_with_the_limit_and_frees_the_later_ones(autojump_clock):
+    async with compacting_log() as log:
+        await compact_orders(log)
+        log.node.disk.flip(log.blocks()[1].end.seq, 100, table=layout.BLOCKS)
+        await log.service.admin.log_set(age_s=5)
+        for _ in range(20):
+            await log.publish("orders.u0")
+            await trio.sleep(1)
+        assert not log.node.store.has_blocks()
+        assert log.node.driver.trim_problem is None
 
 
 async def test_an_age_limit_removes_the_old_messages_of_a_block_and_keeps_its_young_ones(autojump_clock):
