@@ -60,6 +60,12 @@ class CompactionPlan:
         if now < self._due_at:
             return None
         first_index = self._first_to_keep(self._is_recent(now, wall_ns))
+        if first_index > self._first_entry:
+            # Entries without messages have the timestamp of the message before them, and may be much younger.
+            next_seq = self._record(first_index).first_seq
+            first_index = first_where(
+                self._record, self._first_entry, first_index, lambda kept: kept.first_seq >= next_seq
+            )
         if first_index <= self._first_entry:
             return None
         self._due_at = now + INTERVAL_S

@@ -100,7 +100,7 @@ async def test_without_a_request_entries_are_compacted_once_they_are_no_longer_r
         await log.trade(10)
         await log.expire("chat")
         await trio.sleep(25)
-        assert not log.node.store.has_blocks()
+        assert log.node.store.bounds()[0] == 1
         await log.cluster.until(lambda: log.node.store.base().last_seq == 30)
         assert "chat" not in log.topics_in_blocks()
         assert await log.read() == log.kept
