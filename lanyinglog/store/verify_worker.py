@@ -47,8 +47,7 @@ class Phase(IntEnum):
     ROWS = 4
     POSTINGS = 5
     BASE = 6
-    BLOCKS = 7
-    DONE = 8
+    DONE = 7
 
 
 class Cell(IntEnum):
@@ -102,8 +101,7 @@ class Scan:
             Phase.RECORDS: self._walk_records,
             Phase.ROWS: partial(self._walk_keys, layout.ROWS, "row", Cell.ROWS, layout.unseal),
             Phase.POSTINGS: self._walk_postings,
-            Phase.BASE: partial(self._walk_keys, layout.BASE, "base row", Cell.BASE_ROWS, layout.unseal),
-            Phase.BLOCKS: self._walk_blocks,
+            Phase.BASE: self._walk_base,
         }
         cells = self._cells
         if cells[Cell.PHASE] > Phase.META:
@@ -247,6 +245,11 @@ class Scan:
                 raise Damaged(f"is of block {block}, but the log has only blocks {oldest} to {newest}")
 
         self._walk_keys(layout.POSTINGS, "posting", Cell.POSTINGS, check)
+
+    def _walk_base(self) -> None:
+        """Checks what remains of the entries before the first: the base's rows, and the blocks."""
+        self._walk_keys(layout.BASE, "base row", Cell.BASE_ROWS, layout.unseal)
+        self._walk_blocks()
 
     def _walk_blocks(self) -> None:
         cells, state = self._cells, self._state
