@@ -108,6 +108,8 @@ class Plan:
     keep_messages: int | None = None
     keep_age_s: int | None = None
     """Limits of retention, which the operator sets at the beginning."""
+    keep_bytes: int | None = None
+    """Only runs with purges have this limit, because compaction decides what it counts."""
     trim_step_entries: int = 64
     excess_bytes_max: int = 256 << 20
     snapshot_chunk_bytes: int = 256 << 10
@@ -199,7 +201,7 @@ class Plan:
             if getattr(self, name)
         )
         where = (" on lmdb" if self.lmdb else "") + (" on trio" if self.on_trio else "")
-        limits = {"messages": self.keep_messages, "s": self.keep_age_s}
+        limits = {"messages": self.keep_messages, "bytes": self.keep_bytes, "s": self.keep_age_s}
         keeps = " and ".join(f"{limit} {name}" for name, limit in limits.items() if limit is not None)
         where += f", keeping {keeps}" if keeps else ""
         where += ", from an old log" if self.old_log else ""
@@ -513,6 +515,8 @@ def _choose_kind(plan: Plan, rng: random.Random) -> None:
     plan.tables = seed % 5 < 2
     plan.index_faults = seed % 3 == 1
     plan.purges = plan.index_faults and not plan.groups
+    if plan.purges and plan.keep_messages is None:
+        plan.keep_bytes = random.Random(f"{seed} bytes").choice((None, 2_000, 6_000, 20_000))
     if plan.purges and plan.upgrades:  # so that in some runs all nodes are upgraded, and the level rises
         plan.rates.setdefault("restart_cleanly", 0.8 / election_s)
     if seed % 9 == 8 and not (plan.on_trio or plan.restores):

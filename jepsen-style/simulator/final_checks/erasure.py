@@ -1,4 +1,4 @@
-"""After healing, every node must repair its blocks, and carry out a request for compaction."""
+"""After healing, every node must repair its blocks, carry out a request for compaction, and keep to a byte limit."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from lanyinglog.format.results import Stored
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.topic_index.segment import SegmentDamaged
+from lanyinglog.machine import retention
 from lanyinglog.machine.commands import KIND_COMPACT
 from lanyinglog.machine.compaction import Compact
-from lanyinglog.store.blocks import CorruptBlock
+from lanyinglog.store.blocks import BLOCK_EXTRA_BYTES, CorruptBlock
+from lanyinglog.store.types import disk_bytes
 from simulator.checkers.blocks import check_blocks, check_erased
 from simulator.cluster.cluster import Cluster
 from simulator.cluster.node import Node
@@ -45,6 +47,24 @@ def compact_and_check(cluster: Cluster, liveness: LivenessChecker) -> None:
         check_blocks(node, cluster.committed_log)
         with suppress(SegmentDamaged):  # `index_repair` checks that it is replaced
             check_erased(node, cluster.committed_log, hidden_by)
+    if nodes[0].core.applier.machine.log_start.retention.bytes is not None:
+        _wait_for_byte_limit(cluster, liveness)
+
+
+def _wait_for_byte_limit(cluster: Cluster, liveness: LivenessChecker) -> None:
+    """A limit is a minimum. So the leader may exceed it by an entry, a block, and what is not worth a trim."""
+    entry_bytes = max(disk_bytes(len(entry.command)) for entry in cluster.committed_log.entries)
+    excess_max = 2 * entry_bytes + BLOCK_EXTRA_BYTES + retention.TRIM_BYTES_MIN
+
+    def is_within() -> bool:
+        leader = liveness.leader()
+        if leader is None:
+            return False
+        applier = leader.core.applier
+        return applier.trimmer.bytes_kept - excess_max <= (applier.machine.log_start.retention.bytes or 0)
+
+    liveness.within("the log is within its limit on bytes", is_within, timeouts=COMPACTED_WITHIN)
+    cluster.env.count("byte limit checked")
 
 
 def _has_intact_blocks(node: Node) -> bool:

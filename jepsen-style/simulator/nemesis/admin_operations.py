@@ -37,7 +37,7 @@ class AdminClient:
     @property
     def _retention_limits(self) -> dict[str, int | None]:
         plan = self._env.plan
-        limits: dict[str, int | None] = {"messages": plan.keep_messages, "age_s": plan.keep_age_s}
+        limits = {"messages": plan.keep_messages, "bytes": plan.keep_bytes, "age_s": plan.keep_age_s}
         return {name: limit for name, limit in limits.items() if limit is not None}
 
     def _configure_retention(self) -> None:

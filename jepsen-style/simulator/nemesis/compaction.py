@@ -6,9 +6,11 @@ import random
 from typing import Any
 
 from lanyinglog.format.levels import COMPACTION_SINCE
+from lanyinglog.limits import RETENTION_BOUNDS
 from lanyinglog.log import cleaner, compaction_plan, indexer, pace
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
+from lanyinglog.machine import retention
 from lanyinglog.machine.commands import KIND_COMPACT
 from lanyinglog.store import blocks, layout
 from simulator.cluster.cluster import Cluster
@@ -36,6 +38,16 @@ def compaction_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
         (blocks, "BODY_BYTES_MAX", choose((150, 600, 4_096))),
         (indexer, "CLEAN_S", scale * 2),
         (indexer, "CUT_S", scale * 2),
+        *_byte_limits(plan),
+    ]
+
+
+def _byte_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
+    if plan.keep_bytes is None:
+        return []
+    return [
+        (retention, "BOUNDS", {**RETENTION_BOUNDS, "bytes": (1, plan.keep_bytes)}),
+        (retention, "TRIM_BYTES_MIN", 1_000),
     ]
 
 
