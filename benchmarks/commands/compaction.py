@@ -2,8 +2,8 @@
 
 The part ``aging`` runs a shop for three years, with 28 days in each second. Orders of 200 bytes of JSON are kept, chat
 lives for 180 days, and the bookkeeping of each order's notification for 28. Each second it sets the rules again and
-requests a compaction, in the place of the minute and the hour that a node would wait. In a fourth year it writes only
-topics that expire.
+requests a compaction, in the place of the minute and the hour that a node would wait. For three more years it writes
+only topics that expire.
 
 The part ``large`` writes a million orders, 20 for each user, 100 in an entry. Only the older half is compacted, and
 reads alternate between the halves, because a shared machine's speed drifts. No expired messages lie between the
@@ -170,7 +170,7 @@ async def _age(cluster: LanyingCluster, sizes: Sizes, log: Log) -> None:
         file_bytes = []
         for _ in range(3):
             file_bytes.append((await client.log_info())["file_bytes"])
-            await shop.trade(YEAR_S // 3 + 1, sizes, has_orders=False)
+            await shop.trade(sizes.years * YEAR_S // 3, sizes, has_orders=False)
         file_bytes.append((await client.log_info())["file_bytes"])
         await trio.sleep(max(AGES_S.values()))
         while (await client.log_info())["messages"] > shop.orders:
@@ -184,7 +184,7 @@ async def _age(cluster: LanyingCluster, sizes: Sizes, log: Log) -> None:
         " its index (aim: at most 300)"
     )
     log(
-        f"the file in a year without orders: {', '.join(f'{size / 1e6:.1f}' for size in file_bytes)} MB;"
+        f"the file in as long again without orders: {', '.join(f'{size / 1e6:.1f}' for size in file_bytes)} MB;"
         f" {file_bytes[-1] / file_bytes[1] - 1:+.1%} after its first third (aim: it stops growing)"
     )
 

@@ -23,7 +23,7 @@ _reporting = threading.local()
 
 
 def _thread_time_without_report() -> float:
-    """Replaces `time.thread_time`. A node would otherwise log the search for cycles as a stall that it caused itself."""
+    """Replaces `time.thread_time`. A node would otherwise log the search for cycles as a stall of its own."""
     return _thread_time() - getattr(_reporting, "cpu_s", 0.0)
 
 
