@@ -213,12 +213,13 @@ class History:
     ) -> tuple[str, int, int, int, bytes] | None:
         """The topic of a posting, and the first seq, timestamp, messages and bytes of its run. None if it is erased."""
         last_seq, index, count, start, stop = numbers_of(posting)
-        if index < self._store.bounds()[0]:
-            return self._compacted_run(segment, posting, allowance)
+        # The store's bounds are cheaper to ask than the transaction, which may be older or newer than they are.
+        if index < self._store.bounds()[0] and index < views.blocks.state.first:
+            return self._compacted_run(segment, posting, views, allowance)
         try:
-            record, command = views(index)
+            record, command = views.entry(index)
         except KeyError:
-            return self._compacted_run(segment, posting, allowance)
+            return self._compacted_run(segment, posting, views, allowance)
         topic, first_seq, run = topic_of(posting), last_seq + 1 - count, bytes(command[start:stop])
         if not is_run_of(run, topic, count) or not 0 <= first_seq - record.first_seq <= record.count - count:
             self._store.entry(index)  # raises if the entry is what is damaged
@@ -226,12 +227,12 @@ class History:
         return topic.decode(), first_seq, record.timestamp + first_seq - record.first_seq, count, run
 
     def _compacted_run(
-        self, segment: IndexSegment, posting: bytes, allowance: _Allowance
+        self, segment: IndexSegment, posting: bytes, views: EntryViews, allowance: _Allowance
     ) -> tuple[str, int, int, int, bytes] | None:
         last_seq, _, count, _, _ = numbers_of(posting)
         block = allowance.block
         if block is None or not block.after < last_seq <= block.end.seq:
-            block = allowance.block = self._block_with(last_seq)
+            block = allowance.block = views.blocks.readable(last_seq)
             allowance.spend(BLOCK_WORK)
         run = block.run_with(last_seq)
         if run is None:

@@ -115,6 +115,11 @@ class Block:
             numbers[place::_NUMBER_BYTES] = self.body[place * count : (place + 1) * count]
         return struct.unpack(f"<{count}Q", numbers)
 
+    def _number(self, position: int) -> int:
+        """One of `_numbers`, for a read that needs too few of them to unpack them all."""
+        count = _COLUMNS * self._runs
+        return int.from_bytes(self.body[position : _NUMBER_BYTES * count : count], "little")
+
     def _columns(self) -> Iterator[tuple[int, int, int, int]]:
         count, numbers = self._runs, self._numbers
         return zip(*(numbers[column * count : (column + 1) * count] for column in range(_COLUMNS)), strict=True)
@@ -140,14 +145,14 @@ class Block:
 
     def run_with(self, seq: int) -> KeptRun | None:
         """The run that has the message ``seq``, or None if that lies in a gap."""
-        count, numbers = self._runs, self._numbers
-        position = bisect_left(numbers, seq, 0, count)
+        count = self._runs
+        position = bisect_left(range(count), seq, key=self._number)
         if position == count:
             return None
-        last_seq, timestamp, entry, stop = numbers[position::count]
+        last_seq, timestamp, entry, stop = map(self._number, range(position, _COLUMNS * count, count))
         start = RUN_EXTRA_BYTES * count
         if position:
-            start = numbers[(_COLUMNS - 1) * count + position - 1]
+            start = self._number((_COLUMNS - 1) * count + position - 1)
         topic, messages = topic_and_count(self.body, start)
         if last_seq - messages >= seq:
             return None

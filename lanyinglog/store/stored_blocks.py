@@ -32,7 +32,7 @@ class StoredBlocks:
         if found is None:
             raise CorruptBlock(after, state.blocks_end, "is missing")
         try:
-            block = Block(*found)
+            block = Block(bytes(found[0]), bytes(found[1]))  # the transaction may give views
         except layout.Damaged as error:
             last_seq = max(seq, min(int.from_bytes(found[0]), state.blocks_end))
             raise CorruptBlock(after, last_seq, str(error)) from error

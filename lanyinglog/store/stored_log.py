@@ -16,6 +16,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import cached_property
 from itertools import islice
 
 from msgspec import structs
@@ -33,7 +34,33 @@ from lanyinglog.store.table_rows import TableSize
 from lanyinglog.store.types import Boundary, Entry, EntryRecord, HardState, Room, SnapshotHead, Writes
 from lanyinglog.store.wal import ENTRIES_MAX, Wal
 
-EntryViews = Callable[[int], tuple[EntryRecord, memoryview]]
+
+class EntryViews:
+    """Reads single entries, and the blocks of compacted ones, in the transaction ``tables``."""
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+        self._last: dict[int, tuple[EntryRecord, memoryview]] = {}
+
+    def entry(self, index: int) -> tuple[EntryRecord, memoryview]:
+        """The record of an entry, and a view of its command that ends with the transaction. The command is **not
+        checked**, so that only the parts that are used need be read. `KeyError` if there is no such record."""
+        found = self._last.get(index)
+        if found is None:
+            key = layout.index_key(index)
+            record = self._tables.get(layout.RECORDS, key)
+            value = self._tables.get(layout.ENTRIES, key)
+            if record is None:
+                raise _absence(self._tables, layout.RECORDS, index)
+            if value is None:
+                raise _absence(self._tables, layout.ENTRIES, index)
+            found = layout.decode_record(index, bytes(record)), memoryview(value)[layout.ENTRY_HEADER_BYTES :]
+            self._last = {index: found}
+        return found
+
+    @cached_property
+    def blocks(self) -> StoredBlocks:
+        return StoredBlocks(self._tables)
 
 
 class StoredLog(ABC):
@@ -275,28 +302,9 @@ class StoredLog(ABC):
 
     @contextmanager
     def entry_views(self) -> Iterator[EntryViews]:
-        """A function that reads entries in one transaction: the record of an index, and a view of its command that
-        ends with the block. The command is **not checked**, so that only the parts that are used need be read.
-        `KeyError` if there is no such record."""
+        """Reads the runs that the topic index points to, in one transaction."""
         with self._reading(views=True) as tables:
-            last: dict[int, tuple[EntryRecord, memoryview]] = {}
-
-            def view(index: int) -> tuple[EntryRecord, memoryview]:
-                found = last.get(index)
-                if found is None:
-                    key = layout.index_key(index)
-                    record = tables.get(layout.RECORDS, key)
-                    value = tables.get(layout.ENTRIES, key)
-                    if record is None:
-                        raise _absence(tables, layout.RECORDS, index)
-                    if value is None:
-                        raise _absence(tables, layout.ENTRIES, index)
-                    command = memoryview(value)[layout.ENTRY_HEADER_BYTES :]
-                    last.clear()
-                    found = last[index] = layout.decode_record(index, bytes(record)), command
-                return found
-
-            yield view
+            yield EntryViews(tables)
 
     def index_of_seq(self, seq: int) -> int | None:
         """The index of the entry with the message ``seq``; None if no stored record has it."""
