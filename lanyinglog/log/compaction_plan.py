@@ -6,6 +6,10 @@ archivers. When space is short, it requests all that is due.
 A limit on bytes must not remove readable messages while hidden ones take the space. So before each trim by that limit,
 this node carries out one request, if anything was hidden since the last. Only one, because watermarks may move faster
 than requests end.
+
+Nor must it remove them while a rule has yet to hide messages that are beyond its age. So the limit also waits until the
+rules that a user has set are *current*: this leader has checked them, and they wait neither for a hold nor for the
+clock. Default rules never get in the way of a limit.
 """
 
 from __future__ import annotations
@@ -38,16 +42,29 @@ class CompactionPlan:
         self._due_at = -math.inf
         self._awaits_request = False  # whether this leader has made a request, after which the limit applies once
         self.suspends_byte_limit = False
-        """Whether the limit on bytes has to wait for a request, as of the last `proposal`."""
+        """Whether the limit on bytes has to wait for a rule or a request, as of the last `proposal`."""
 
     def proposal(self, now: float, wall_ns: int, *, is_full: bool) -> Compact | None:
         """The command that is due, or None. ``is_full`` says whether any node's disk is."""
+        limit = self._machine.log_start.retention.bytes
+        is_over_limit = limit is not None and self._trimmer.bytes_kept > limit
+        self._trimmer.hold_report.needs_space = is_full and is_over_limit
+        compact = self._compaction(now, wall_ns, is_full=is_full, is_over_limit=is_over_limit)
+        if is_over_limit and not self._are_rules_current():
+            # What those rules will hide needs a request of its own.
+            self._awaits_request, self.suspends_byte_limit = False, True
+        return compact
+
+    def _are_rules_current(self) -> bool:
+        rules, current = self._machine.rules.rules, self._trimmer.hold_report.current_revisions
+        expiring = (rule for rule in rules if not rule.is_default and rules.age_of(rule) is not None)
+        return all(current.get(rule.topics) == rule.revision for rule in expiring)
+
+    def _compaction(self, now: float, wall_ns: int, *, is_full: bool, is_over_limit: bool) -> Compact | None:
         compaction = self._machine.compaction
         self.suspends_byte_limit = False
         if not compaction.hidden_at:
             return None
-        limit = self._machine.log_start.retention.bytes
-        is_over_limit = limit is not None and self._trimmer.bytes_kept > limit
         if is_full or (is_over_limit and not self._awaits_request):
             request = self.request()
             # Messages may have been hidden while the last request was on its way, and then that did not cover them.
@@ -72,7 +89,7 @@ class CompactionPlan:
         return Compact(first_index)
 
     def lose_leadership(self) -> None:
-        self._awaits_request = False
+        self._awaits_request = self._trimmer.hold_report.needs_space = False
 
     def request(self) -> Compact:
         """The command that has all hidden messages removed at once."""

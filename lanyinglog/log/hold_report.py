@@ -22,6 +22,10 @@ class HoldReport:
     """A group that holds a message before this seq is known to need it."""
     held_rules: dict[str, Hold] = field(default_factory=dict)
     """The holds that keep messages beyond the age of their rule."""
+    current_revisions: dict[str, int] = field(default_factory=dict)
+    """The revision of each rule whose watermark waits neither for a hold nor for the clock (`log.watermarks`)."""
+    needs_space: bool = False
+    """Whether a disk is full while the log is above its limit on bytes (`log.compaction_plan`)."""
 
     def is_verified(self, topics: str | None, held_seq: int) -> bool:
         """Whether a hold from ``held_seq`` on is not only on messages of other topics."""

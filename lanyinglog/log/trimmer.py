@@ -21,7 +21,7 @@ Invariants
    is to become the first, or a record that is needed to find the trim point.
 4. Age is measured by the leader's wall clock, and only after that clock has been steady for as long as the age limit,
    or for an hour. Otherwise a briefly wrong clock could delete messages for good. Messages with future timestamps
-   expire when this node has held them for as long as the limit (`log.message_age`).
+   expire when this node has held them for as long as the limit (`log.message_age`). `log.watermarks` has one exception.
 5. Compaction leaves out only what a checkpoint on disk hides. So after a restart, the state explains every gap.
 """
 

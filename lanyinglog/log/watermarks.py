@@ -4,6 +4,8 @@ A watermark is the end of the rule's newest run that is older than its age, and 
 it hides a message. Age is measured as for the log's own limit (`log.trimmer`, invariant 4), and nothing expires in a
 drill. A watermark needs no free space.
 
+A limit on bytes waits for the watermarks (`log.compaction_plan`), so this task reports which of them are up to date.
+
 A removed rule has the age of the rule around it. Whichever of the two has the lower watermark stops at that of the
 other, and the state then forgets the removed rule (`machine.rules`).
 """
@@ -17,7 +19,7 @@ from functools import cache, partial
 import structlog
 import trio
 
-from lanyinglog.errors import LanyingError
+from lanyinglog.errors import CorruptEntry, LanyingError
 from lanyinglog.format.retention_rules import Rules, TopicRule
 from lanyinglog.log import trimmer
 from lanyinglog.log.driver import Driver
@@ -100,6 +102,7 @@ class Watermarks:
         self._progress.clear()
         self.report.wanted_seqs.clear()
         self.report.held_rules.clear()
+        self.report.current_revisions.clear()
 
     async def _check_rules(self) -> None:
         filters = self._reader.purged.rules.filters
@@ -111,6 +114,9 @@ class Watermarks:
             try:
                 await self._check(topics, holds)
             except LanyingError as error:  # such as a new leader, or a hold that began meanwhile
+                if isinstance(error, CorruptEntry) and topics in self._progress:
+                    # The damage may last, and the limit on bytes is what would remove it.
+                    self.report.current_revisions[topics] = self._progress[topics].revision
                 if self._log_limiter.due(trio.current_time()):
                     _log.info("watermark_waits", topics=topics, why=error.message)
 
@@ -132,7 +138,14 @@ class Watermarks:
         if seq:
             hold = holds().get(topics)
         self._note_hold(topics, progress, hold if hold is not None and hold.seq <= seq else None)
-        if now < progress.due_at or not clock.is_trusted_for(age_s):
+        # With a full disk, the limit on bytes would otherwise have to stop writes for an hour, or remove kept topics.
+        is_trusted = clock.is_trusted_for(age_s) or self.report.needs_space
+        is_waiting = bool(seq) and (progress.held_since is not None or not is_trusted)
+        if is_waiting:
+            self.report.current_revisions.pop(topics, None)
+        elif not seq:
+            self.report.current_revisions[topics] = rule.revision
+        if now < progress.due_at or not is_trusted:
             return
         if hold is not None and progress.held_since is not None:
             if now - progress.held_since < trimmer.HELD_S_MIN:  # its group may be about to skip other topics
@@ -140,6 +153,8 @@ class Watermarks:
             seq = await self._newest_run(topics, after=rule.watermark, end=hold.seq - 1)
         if seq > rule.watermark:
             await self._proposer.commit(KIND_WATERMARK, Watermark(topics, rule.revision, seq).encode())
+        if not is_waiting:
+            self.report.current_revisions[topics] = rule.revision
         progress.due_at = now + min(INTERVAL_S_MAX, age_s / 10)
 
     def _progress_of(self, rule: TopicRule) -> _RuleProgress:
@@ -153,6 +168,7 @@ class Watermarks:
         self._progress.pop(topics, None)
         self.report.wanted_seqs.pop(topics, None)
         self.report.held_rules.pop(topics, None)
+        self.report.current_revisions.pop(topics, None)
 
     def _last_seq_older(self, age_s: int, clock: trimmer.ClockReading) -> int:
         """The seq up to which all messages are older than ``age_s``. Costs a few dozen look-ups."""

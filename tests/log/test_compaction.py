@@ -125,6 +125,62 @@ async def test_a_byte_limit_compacts_expired_messages_first_and_then_trims_among
         assert log.node.store.start().seq == log.service.reader.first_seq - 1
 
 
+async def orders_and_chat(log):
+    for name in ["orders.u0"] * 10 + ["chat"] * 60:
+        await log.publish(name, size=30_000)
+
+
+@pytest.mark.parametrize("pause_s", [0.0, 0.25, 0.5, 0.75])
+@pytest.mark.parametrize("is_new_leader", [False, True])
+async def test_a_byte_limit_waits_until_a_rule_has_hidden_what_is_beyond_its_age(
+    is_new_leader, pause_s, autojump_clock
+):
+    async with compacting_log() as log:
+        await orders_and_chat(log)
+        await trio.sleep(30)
+        if is_new_leader:  # it trusts its clock only after the rule's age
+            await log.restart()
+        await trio.sleep(pause_s)
+        await log.service.admin.rule_set("chat", 20)
+        await log.service.admin.log_set(bytes=1_200_000)
+        await trio.sleep(40)
+        assert await log.read() == log.expected("orders.>")
+
+        for _ in range(60):
+            await log.publish("orders.u0", size=30_000)
+        await trio.sleep(10)
+        assert log.node.core.applier.trimmer.bytes_kept <= 1_250_000
+
+
+async def test_a_full_disk_above_its_byte_limit_does_not_wait_for_the_clock(autojump_clock):
+    async with compacting_log() as log:
+        await orders_and_chat(log)
+        await trio.sleep(100)
+        await log.restart()
+        await log.service.admin.rule_set("chat", 90)
+        await log.service.admin.log_set(bytes=1_200_000)
+        await trio.sleep(10)
+        assert await log.read() == log.kept
+        log.node.has_space = False
+        await log.publish("orders.u0")  # the node notices a full disk when it writes
+        await trio.sleep(10)
+        assert await log.read() == log.expected("orders.>")
+
+
+async def test_a_byte_limit_waits_for_the_group_that_holds_back_a_rule(autojump_clock):
+    async with open_shop(limit=None) as shop:
+        log = CompactingLog(shop.node.cluster)
+        for topic in ["invoices"] * 10 + ["orders.u0"] * 60:
+            await log.publish(topic, size=30_000)
+        await shop.service.admin.rule_set("orders.>", 1)
+        await shop.service.admin.log_set(bytes=1_200_000)
+        await trio.sleep(30)
+        assert await log.read() == log.kept
+        await shop.admin.group_seek("billing", "new", 1)
+        await trio.sleep(30)
+        assert await log.read() == log.expected("invoices")
+
+
 async def test_a_purge_that_ends_a_hold_is_compacted_before_the_byte_limit_applies(autojump_clock):
     async with open_shop(limit=None) as shop:
         log = CompactingLog(shop.node.cluster)

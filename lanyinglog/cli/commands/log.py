@@ -27,6 +27,7 @@ from lanyinglog.diagnostics.holds import advice_for_hold, why_held
 from lanyinglog.diagnostics.reports import LogReport
 from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, Trimmed
 from lanyinglog.format.json_lines import utc_time
+from lanyinglog.format.levels import COMPACTION_SINCE
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.format.routes import MAIN, Routes, in_words
 from lanyinglog.format.topics import check_filter, key_prefixes, matcher
@@ -139,9 +140,16 @@ def _confirm_limits(log: str, parts: Sequence[Client], changes: Mapping[str, int
     if age_s := changes.get("age_s"):
         question += f", and keep messages for {spelt_age(age_s)}"
     question += "?"
+    if changes.get("bytes") and any(map(_has_hidden, infos)):
+        question += " It may be fewer, because purged and expired messages go first."
     if any(info.get("held_for") for info in infos):
         question += " If a group holds some, they go when it has finished them."
     output.confirm(question)
+
+
+def _has_hidden(info: Mapping[str, Any]) -> bool:
+    """Whether the log of ``info`` compacts, and has seqs that are purged or have expired."""
+    return bool(info["level"] >= COMPACTION_SINCE and info["messages"] <= info["last_seq"] - info["first_seq"])
 
 
 def _count_discarded(client: Client, info: Mapping[str, Any], changes: Mapping[str, int | None]) -> int:

@@ -147,6 +147,7 @@ async def compacting_log(size=1, *, directory=None, cluster=CLUSTER, serve=None)
     async def serve_all(node):
         async with trio.open_nursery() as tasks:
             tasks.start_soon(keep_indexed, node.service.index, node.driver, node.store)
+            tasks.start_soon(node.service.watermarks.run)
             if serve is not None:
                 tasks.start_soon(serve, node)
 
