@@ -1,8 +1,8 @@
 """Purging: hides all messages that some topics have so far, on every node.
 
 A purge is an entry, so all nodes purge alike. It selects topics by a filter, and hides their messages before that
-entry. Seqs do not change: readers skip purged messages as they skip other topics. A purge frees no space, because an
-entry may also hold messages of other topics. Retention frees it when it trims whole entries.
+entry. Seqs do not change: readers skip purged messages as they skip other topics. An entry may also hold messages of
+other topics, so the bytes stay until it is compacted (`machine.compaction`) or trimmed.
 
 The state keeps each purge as its filter and the log's last seq at that time, until retention has removed all that it
 hides. Below `UNLIMITED_TOPICS_SINCE`, it marks the matching topics in the `TopicTable` instead.
