@@ -60,7 +60,7 @@ class NodeState:
         """Whether that may have changed although the version is the same."""
         self.known_wipes: dict[str, int] = {}
         """Peer -> how often it had lost its disk when it last sent `Join` to this node."""
-        self.wrote_nothing = False
+        self.empty_writes = 0
         self.led_term = 0
         self.matches: dict[str, int] = {}
         self.matches_of: tuple[tuple[str, ...], dict[Any, int]] = ((), {})
@@ -367,9 +367,11 @@ class RaftInvariants:
         """Checks a transaction that begins. One may be empty, because its entries were truncated at once, but not two
         in a row."""
         seen = self._seen[node.name]
-        if is_empty and seen.wrote_nothing:
-            raise Violation("no empty writes", f"{node.name} makes two empty writes", ("node", node.name))
-        seen.wrote_nothing = is_empty
+        seen.empty_writes = seen.empty_writes + 1 if is_empty else 0
+        # A write is also empty if the cleaner meets a damaged block, or if that is trimmed before its copy arrives.
+        if seen.empty_writes > (4 if node.disk.has_damaged_blocks else 1):
+            detail = f"{node.name} makes {seen.empty_writes} empty writes in a row"
+            raise Violation("no empty writes", detail, ("node", node.name))
 
     def check_install(self, node: NodeView, first: int) -> None:
         """A snapshot is about to replace the log of ``node``. Its last entry is ``first`` + 1."""

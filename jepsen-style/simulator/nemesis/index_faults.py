@@ -22,7 +22,8 @@ class IndexFaults:
         self._env = env = cluster.env
         self._rng = random.Random(f"{env.plan.seed} index faults")
         self._scale = env.plan.timing.election_timeout_s
-        self._seen: list[tuple[str, bytes]] = []
+        self._seen: list[tuple[str, bytes, int]] = []  # the name and content of each file, and `_compacted_seq` then
+        self._compacted_seq = 0  # how far the node of the present fault may have compacted
         faults = (self._flipped, self._flipped, self._cut, self._lost, self._stale, self._full)
         self._faults = self._rng.sample(faults, self._rng.randint(1, len(faults)))
 
@@ -36,7 +37,9 @@ class IndexFaults:
         index = node.disk.content.index
         names = [name for name in index.names() if index.files[name]]
         if names and not self._env.healed:
-            self._seen += [(name, bytes(index.files[name])) for name in names]
+            if self._env.plan.compacts:
+                self._compacted_seq = node.disk.content.state.base_seq
+            self._seen += [(name, bytes(index.files[name]), self._compacted_seq) for name in names]
             fault, name = self._rng.choice(self._faults), self._rng.choice(names)
             fault(index, name)
             self._env.count(f"index{fault.__name__}")
@@ -58,8 +61,10 @@ class IndexFaults:
 
     def _stale(self, index: MemoryIndexFiles, name: str) -> None:
         """Brings back files that some node had before, as if their removal had not reached the disk."""
-        for old, content in self._rng.sample(self._seen, min(20, len(self._seen))):
-            index.files.setdefault(old, bytearray(content))
+        for old, content, compacted_seq in self._rng.sample(self._seen, min(20, len(self._seen))):
+            # A node's own files lack postings only as far as it has compacted, and its counts rely on that.
+            if compacted_seq <= self._compacted_seq:
+                index.files.setdefault(old, bytearray(content))
 
     def _full(self, index: MemoryIndexFiles, name: str) -> None:
         """Fails appends for a while. The log may still have space, because its file is allocated in advance."""
