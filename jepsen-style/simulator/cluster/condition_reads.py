@@ -5,8 +5,12 @@ The disk is read at some moment between the start and the end of a read, as by a
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, nullcontext
+from unittest import mock
+
 from lanyinglog.errors import Busy, CorruptEntry, LanyingError, Trimmed
 from lanyinglog.format.tables import RowPage
+from lanyinglog.log import stored_reads
 from lanyinglog.log.conditions.gate import WaitingBatch
 from lanyinglog.log.core import LogCore
 from lanyinglog.log.page import PageBuilder
@@ -14,6 +18,16 @@ from lanyinglog.log.stored_reads import History
 from lanyinglog.log.tables.applied import GetQuery, StoredRows
 from lanyinglog.machine.tables import TableChanges
 from simulator.cluster.node import Node
+
+_WORK_MAX = stored_reads.WORK_MAX
+
+
+def _enough_work(node: Node) -> AbstractContextManager[object]:
+    """Gives a read the product's own limit after healing. With a tiny one, each purged run takes a read of its own, and
+    on a slow disk the batches would time out for ever."""
+    if node.env.healed and node.env.plan.purges:
+        return mock.patch.object(stored_reads, "WORK_MAX", _WORK_MAX)
+    return nullcontext()
 
 
 class ConditionReads:
@@ -58,7 +72,8 @@ class ConditionReads:
             if tail.holds(page.through + 1):
                 tail.read(page)
             else:
-                History(node.store, node.index).read(page, in_memory=tail.first_seq)
+                with _enough_work(node):
+                    History(node.store, node.index).read(page, in_memory=tail.first_seq)
         except CorruptEntry as damage:
             if not core.want_repair(damage) and not node.disk.has_damaged_blocks:
                 raise
