@@ -19,6 +19,7 @@ from simulator.checkers.committed_log import BackupPrefix
 from simulator.cluster.cluster import Cluster
 from simulator.cluster.node import NEWEST_LEVEL, Node
 from simulator.memory_store import MemoryDisk, MemoryIndexFiles, MemoryStore
+from simulator.nemesis.index_faults import lacks_runs
 
 OUTAGE_S = 2.8
 """In runs with edges: two election timeouts, and the time in which an edge then ends its subscriptions."""
@@ -148,7 +149,8 @@ class BackupRestore:
             return
         content = backup.content.copy()
         # A backup has no index. That of the old log is there if an operator has copied it.
-        content.index = node.disk.content.index if self._env.plan.index_faults else MemoryIndexFiles()
+        old_files = node.disk.content.index.files if self._env.plan.index_faults else {}
+        content.index = MemoryIndexFiles({name: file for name, file in old_files.items() if not lacks_runs(file)})
         content.state = store_backup.begin_anew(
             content, content.state, commit=backup.commit, term=term, commands=commands
         )

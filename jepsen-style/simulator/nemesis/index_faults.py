@@ -7,11 +7,26 @@ from __future__ import annotations
 
 import random
 
+from lanyinglog.log.topic_index.segment import IndexSegment, SegmentDamaged, numbers_of
 from simulator.cluster.cluster import Cluster
-from simulator.memory_store import MemoryIndexFiles
+from simulator.memory_store import MemoryFile, MemoryIndexFiles
 
 EVERY_TIMEOUTS = 0.7
 """The average time between two faults, in election timeouts."""
+
+
+def lacks_runs(content: bytes | bytearray) -> bool:
+    """Whether a segment may lack the runs that its node has erased. It is right only for that node's log, and the
+    product can't always tell (docs/internals/topic-index.md)."""
+    try:
+        segment = IndexSegment(MemoryFile(bytearray(content)))
+    except SegmentDamaged:
+        return False
+    try:
+        messages = sum(numbers_of(posting)[2] for leaf in segment.leaves() for posting in leaf)
+    except SegmentDamaged:
+        return True
+    return messages <= segment.head.last_seq - segment.head.first_seq or not segment.head.end_bytes
 
 
 class IndexFaults:
@@ -22,8 +37,8 @@ class IndexFaults:
         self._env = env = cluster.env
         self._rng = random.Random(f"{env.plan.seed} index faults")
         self._scale = env.plan.timing.election_timeout_s
-        self._seen: list[tuple[str, bytes, int]] = []  # the name and content of each file, and `_compacted_seq` then
-        self._compacted_seq = 0  # how far the node of the present fault may have compacted
+        self._seen: list[tuple[str, bytes, object]] = []  # the name and content of each file, and its `_owner`
+        self._owner: object = None  # the node of the present fault, with its disk and its log
         faults = (self._flipped, self._flipped, self._cut, self._lost, self._stale, self._full)
         self._faults = self._rng.sample(faults, self._rng.randint(1, len(faults)))
 
@@ -37,9 +52,8 @@ class IndexFaults:
         index = node.disk.content.index
         names = [name for name in index.names() if index.files[name]]
         if names and not self._env.healed:
-            if self._env.plan.compacts:
-                self._compacted_seq = node.disk.content.state.base_seq
-            self._seen += [(name, bytes(index.files[name]), self._compacted_seq) for name in names]
+            self._owner = node.name, node.disk.wipes, self._cluster.committed_log.history
+            self._seen += [(name, bytes(index.files[name]), self._owner) for name in names]
             fault, name = self._rng.choice(self._faults), self._rng.choice(names)
             fault(index, name)
             self._env.count(f"index{fault.__name__}")
@@ -61,9 +75,8 @@ class IndexFaults:
 
     def _stale(self, index: MemoryIndexFiles, name: str) -> None:
         """Brings back files that some node had before, as if their removal had not reached the disk."""
-        for old, content, compacted_seq in self._rng.sample(self._seen, min(20, len(self._seen))):
-            # A node's own files lack postings only as far as it has compacted, and its counts rely on that.
-            if compacted_seq <= self._compacted_seq:
+        for old, content, owner in self._rng.sample(self._seen, min(20, len(self._seen))):
+            if owner == self._owner or not lacks_runs(content):
                 index.files.setdefault(old, bytearray(content))
 
     def _full(self, index: MemoryIndexFiles, name: str) -> None:
