@@ -28,8 +28,13 @@ CLEAN_S = 3_600.0
 log = structlog.get_logger()
 
 
-def cleaning_goal(applier: Applier, store: StoredLog) -> CleaningGoal:
-    return CleaningGoal(applier.trimmer.retained.purged, applier.cleaner.cleaned, store.base().last_seq)
+def cleaning_goal(applier: Applier, store: StoredLog) -> CleaningGoal | None:
+    """What the index can lose now, or None if it has to wait for the cleaner."""
+    retained, base_seq = applier.trimmer.retained, store.base().last_seq
+    # A trim makes the state forget its purges. Their postings can then be found only by where the blocks begin.
+    if store.start().seq < min(retained.first_seq - 1, base_seq):
+        return None
+    return CleaningGoal(retained.purged, applier.cleaner.cleaned, base_seq)
 
 
 async def keep_indexed(index: TopicIndex, driver: Driver, store: StoredLog) -> None:
@@ -53,7 +58,8 @@ async def keep_indexed(index: TopicIndex, driver: Driver, store: StoredLog) -> N
         is_due = store.has_blocks() and trio.current_time() >= clean_at
         if index.cleaning.goal is None and (is_requested or is_due):
             index.cleaning.goal = cleaning_goal(applier, store)
-            index.wants_cut, has_work, clean_at = True, True, trio.current_time() + CLEAN_S
+            if index.cleaning.goal is not None:
+                index.wants_cut, has_work, clean_at = True, True, trio.current_time() + CLEAN_S
         state = index.first_index, store.applied(), len(index.unreadable)
         has_work = has_work or state != seen or index.has_damage or index.cleaning.goal is not None
         has_work = has_work and not driver.loop.installing and not driver.core.storage_full

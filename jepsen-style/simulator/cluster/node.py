@@ -242,7 +242,7 @@ class Node:
             applier, cleaning = self.core.applier, self.index.cleaning
             if cleaning.goal is None and applier.cleaner.cleaned.requested_at > cleaning.requested_at:
                 cleaning.goal = cleaning_goal(applier, self.store)
-                self.index.wants_cut = True
+                self.index.wants_cut |= cleaning.goal is not None
             with suppress(OSError):
                 has_work = self.index.step(self.core.applier.tail.runs_after(self.index.last_index))
             if not has_work:
