@@ -47,7 +47,8 @@ _log = structlog.get_logger()
 class HoldingTerm(Protocol):
     """What `HoldingGroups` needs of `coordinator.CoordinatorTerm`."""
 
-    hidden_jobs: HiddenJobs
+    @property
+    def hidden_jobs(self) -> HiddenJobs: ...
 
     def active(self, name: str) -> ActiveGroup | None: ...
 
