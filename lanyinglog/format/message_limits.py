@@ -2,7 +2,7 @@
 
 `format.batch.parse_batch` checks headers and checksums, but the headers of a compressed run say little: 2 kB may hold
 one message of 64 MiB, or a frame that no subscriber can decompress. Here each run is expanded, one at a time, and its
-columns of lengths are added up. Payloads and keys are not read, except in changes to tables.
+columns of lengths are added up. Payloads and keys are not read, except in changes to tables and in deletions.
 
 Only new batches are checked. Stored ones are applied and read whatever their messages' size.
 """
@@ -32,6 +32,7 @@ from lanyinglog.format.batch import (
 )
 from lanyinglog.format.codec import MAP_KEYS_MAX
 from lanyinglog.format.compression import CODEC_NONE, decompress
+from lanyinglog.format.deletions import has_deletions, targets_of
 from lanyinglog.format.tables import check_changes, split_run, table_of
 
 _SIZES = struct.Struct("<I5xBH4xI")  # from a run's header: its length, codec, length of the topic, decompressed length
@@ -73,6 +74,8 @@ def check_messages(batch: BatchView, reads_headers: bool = False) -> None:
         else:
             body = memoryview(encoded)[at : run.stop]
         _check_body(body, run.topic, run.count, topic_bytes, reads_headers)
+    if has_deletions(batch):
+        targets_of(batch)
     if reads_headers:
         _read_single_headers(batch)
 
@@ -80,7 +83,7 @@ def check_messages(batch: BatchView, reads_headers: bool = False) -> None:
 def _read_single_headers(batch: BatchView) -> None:
     encoded, valid = batch.encoded, b""
     for run in batch.runs:
-        at = run.start + RUN_HEADER_BYTES + encoded[run.start + CODEC_AT + 1]  # a topic's length fits into a byte
+        at = run.start + RUN_HEADER_BYTES + _SIZES.unpack_from(encoded, run.start)[2]
         if run.count == 1 and not encoded[run.start + CODEC_AT] and encoded[at] & COLUMN_HEADERS:
             packed = encoded[run.stop - SINGLE_HEADS[encoded[at]].unpack_from(encoded, at)[-1] : run.stop]
             if packed and packed != valid:

@@ -9,7 +9,7 @@ Invariants
 1. Filters of different logs never overlap, except that the parts of one log have the same filters. Nor do the filters
    of a log in parts overlap each other.
 2. A filter's first token is literal and does not begin with ``$``. So ``$`` topics are in ``main``, except that each
-   log has the dead letters of its own groups.
+   log has the dead letters of its own groups, and the deletions of its own messages.
 3. A log's filters and parts never change. A log that is removed and created again has another id.
 """
 
@@ -23,7 +23,7 @@ from typing import Any
 import google_crc32c
 
 from lanyinglog.errors import BadRequest, ProtocolError, WrongLog
-from lanyinglog.format.topics import check_filter, covers
+from lanyinglog.format.topics import check_filter, covers, subject_of
 
 MAIN = "main"
 LOGS_MAX = 32
@@ -138,6 +138,7 @@ class Routes:
     # ----------------------------------------------------------------------------------------------------------- topics
     def log_of(self, topic: str) -> str:
         """The log that stores ``topic``. For dead letters, which are in their group's log, it returns ``main``."""
+        topic = subject_of(topic)
         candidates = self._by_token.get(topic.partition(".")[0])
         if candidates is None:
             return MAIN
@@ -155,8 +156,8 @@ class Routes:
                 first, log = topic, self.log_of(topic)
             elif (other := self.log_of(topic)) != log:
                 raise BadRequest(
-                    f"a batch is atomic only within one log, but {first!r} is in the log {log} and {topic!r} in the log"
-                    f" {other}: publish them separately"
+                    f"a batch is atomic only within one log, but {subject_of(first)!r} is in the log {log} and"
+                    f" {subject_of(topic)!r} in the log {other}: publish them separately"
                 )
         return log
 
@@ -173,7 +174,7 @@ class Routes:
         if not self._by_name:
             return self.names
         found: set[str] = set()
-        for pattern in filters:
+        for pattern in map(subject_of, filters):
             found.update(self.names if pattern.startswith(DEAD_PREFIX) else self._logs_of(pattern.split(".")))
         return tuple(name for name in self.names if name in found)
 

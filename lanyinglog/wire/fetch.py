@@ -11,7 +11,7 @@ from typing import Any, ClassVar, NamedTuple, Self
 
 from lanyinglog.format.batch import OWNER_BYTES_MAX
 from lanyinglog.wire.base import Body, WireMessage
-from lanyinglog.wire.fields import TEXT, Fields, Value
+from lanyinglog.wire.fields import FILTER, TEXT, Fields, Value
 from lanyinglog.wire.groups import DELAY_MS_MAX, REASON_BYTES_MAX, AckKind
 from lanyinglog.wire.requests import DEFAULT_LOG, RequestWithStart, Start
 
@@ -41,7 +41,7 @@ class Fetch(RequestWithStart, frozen=True):
         "wait_ms": Value(int, 0, WAIT_MS_MAX),
         "mark": Value(int, MARK_MIN, MARK_MAX),
         "create": Value(bool, or_null=True),
-        "readable": Value(list, 0, READABLE_MAX, or_null=True, items=TEXT),
+        "readable": Value(list, 0, READABLE_MAX, or_null=True, items=FILTER),
         "owner": Value(str, high=OWNER_BYTES_MAX, or_null=True),
         "may_hold": Value(bool, or_null=True),
     }

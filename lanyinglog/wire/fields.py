@@ -14,6 +14,7 @@ import msgspec
 
 from lanyinglog.errors import ProtocolError
 from lanyinglog.format.tables import KEY_BYTES_MAX
+from lanyinglog.format.topics import FILTER_BYTES_MAX
 
 U32_MAX = 0xFFFF_FFFF
 SEQ_MAX = (1 << 63) - 1
@@ -58,6 +59,8 @@ class Value(msgspec.Struct, frozen=True):
 
 TEXT = Value(str, high=NAME_BYTES_MAX)
 TEXT_OR_NULL = Value(str, high=NAME_BYTES_MAX, or_null=True)
+FILTER = Value(str, high=FILTER_BYTES_MAX)
+FILTER_OR_NULL = Value(str, high=FILTER_BYTES_MAX, or_null=True)
 ROW_KEY = Value(str, high=KEY_BYTES_MAX)
 ROW_KEY_OR_NULL = Value(str, high=KEY_BYTES_MAX, or_null=True)
 COUNT = Value(int)

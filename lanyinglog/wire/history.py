@@ -9,14 +9,14 @@ from lanyinglog.format import codec
 from lanyinglog.format.batch import BATCH_BYTES_MAX
 from lanyinglog.format.history import COUNT_FILTERS_MAX, COUNT_MAX, PAGE_MESSAGES_MAX, PageEnd
 from lanyinglog.wire.base import Body, WireMessage
-from lanyinglog.wire.fields import COUNT, TEXT, TEXT_OR_NULL, Fields, Value
+from lanyinglog.wire.fields import COUNT, FILTER, TEXT, TEXT_OR_NULL, Fields, Value
 from lanyinglog.wire.replies import Push
 from lanyinglog.wire.requests import DEFAULT_LOG, FILTERS_MAX
 from lanyinglog.wire.tables import Checksummed
 
 CountQuery = tuple[tuple[str, ...], int]
 """Filters, and the seq after which their messages are counted."""
-_FILTERS = Value(list, 1, FILTERS_MAX, items=TEXT)
+_FILTERS = Value(list, 1, FILTERS_MAX, items=FILTER)
 _READ = {"log": TEXT, "bound": Value(bool), "min_seq": COUNT}
 
 

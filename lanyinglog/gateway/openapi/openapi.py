@@ -94,8 +94,10 @@ _OF_ROW = {"table": TABLE_SCHEMA, "key": KEY_SCHEMA}
 _ONE_VALUE = _exactly_one(_has("value"), _has("value_b64"))
 _ONE_CONTENT = _exactly_one(_has("value", _CONTENT), _has("value_b64"))
 _CLOSED = {"additionalProperties": False}
+_DELETION = {"$ref": "#/components/schemas/MessageDeletion"}
 _NOTIFY = {"$ref": "#/components/schemas/Notify"}
 _MEMBERSHIP = {"$ref": "#/components/schemas/MembershipChange"}
+_ITEM_KINDS = (_MESSAGE, _CHANGE, _NOTIFY, _MEMBERSHIP, _DELETION)
 _ITEMS = array_of({"$ref": "#/components/schemas/BatchItem"}) | {"maxItems": BATCH_MESSAGES_MAX}
 _BATCH = _ITEMS | {"minItems": 1}
 _CONDITION = {"$ref": "#/components/schemas/Condition"}
@@ -105,9 +107,11 @@ _NOTIFICATIONS = array_of(TEXT) | {"description": "The id of each notification i
 SCHEMAS: Mapping[str, Any] = {
     "Payload": _BYTES,
     "Message": _message({"topic": TOPIC_SCHEMA}, takes_json=True) | {"propertyNames": {"enum": [*FIELDS, *IGNORED]}},
-    "Messages": {"oneOf": [_MESSAGE, _CHANGE, _NOTIFY, _MEMBERSHIP, _BATCH, {"$ref": "#/components/schemas/Batch"}]},
+    "Messages": {"oneOf": [*_ITEM_KINDS, _BATCH, {"$ref": "#/components/schemas/Batch"}]},
     "Batch": object_of({"messages": _BATCH}, conditions=_CONDITIONS) | _CLOSED,
-    "BatchItem": {"oneOf": [_MESSAGE, _CHANGE, _NOTIFY, _MEMBERSHIP]},
+    "BatchItem": {"oneOf": [*_ITEM_KINDS]},
+    "MessageDeletion": object_of({"topic": TOPIC_SCHEMA, "seq": {**COUNT, "minimum": 1}, "delete": {"const": True}})
+    | _CLOSED,
     "Notify": object_of({"notify": {"$ref": "#/components/schemas/Notification"}}) | _CLOSED,
     "Condition": {
         "type": "object",

@@ -15,7 +15,14 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.tables import encode_key, encode_prefix
-from lanyinglog.format.topics import NOT_RESERVED, PUSH_PREFIX, check_filter, check_published, refuse_mqtt_wildcards
+from lanyinglog.format.topics import (
+    FILTER_BYTES_MAX,
+    NOT_RESERVED,
+    PUSH_PREFIX,
+    check_filter,
+    check_published,
+    refuse_mqtt_wildcards,
+)
 from lanyinglog.gateway.routing.url_names import parse_name
 from lanyinglog.text.values import as_datetime, parse_count, parse_duration, parse_time
 
@@ -25,7 +32,7 @@ _PUBLISHED = rf"(?:{re.escape(PUSH_PREFIX)}|{NOT_RESERVED})"
 TOPIC_SCHEMA = {"type": "string", "maxLength": 255, "pattern": rf"^{_PUBLISHED}{_TOKEN}(\.{_TOKEN})*$"}
 """The rules of `format.topics`, except that these count bytes and JSON schema counts characters."""
 GROUP_SCHEMA = {"type": "string", "maxLength": GROUP_BYTES_MAX, "pattern": rf"^(?!\$){_TOKEN}(\.{_TOKEN})*$"}
-FILTER_SCHEMA = {"type": "string", "maxLength": 255, "pattern": rf"^(({_TOKEN}|\*)\.)*({_TOKEN}|\*|>)$"}
+FILTER_SCHEMA = {"type": "string", "maxLength": FILTER_BYTES_MAX, "pattern": rf"^(({_TOKEN}|\*)\.)*({_TOKEN}|\*|>)$"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,12 +98,12 @@ def number(
 
 
 def integer(name: str, text: str, *, least: int = -SEQ_MAX - 1, default: int | None = None) -> Parameter:
-    """Builds a query parameter for a whole number of 64 bits. With ``least=0`` it is a seq."""
+    """Builds a query parameter for a whole number of 64 bits. With a ``least`` of 0 or 1 it is a seq."""
 
     def parse(given: str) -> int:
         if re.fullmatch("-?[0-9]{1,19}", given) and least <= int(given) <= SEQ_MAX:
             return int(given)
-        if least == 0:
+        if least >= 0:
             raise BadRequest(f"{name} must be a seq, not {given!r:.99}")
         raise BadRequest(f"{name} must be a whole number of 64 bits, not {given!r:.99}")
 

@@ -1,6 +1,6 @@
 """The JSON of an atomic batch, for ``POST /v1/messages`` and for a worker's transaction.
 
-    {"messages": [a message, a put, a delete, {"table", "key", "increment", "min"},
+    {"messages": [a message, a put, a delete, {"table", "key", "increment", "min"}, {"topic", "seq", "delete"},
                   {"room", "user", "role" or "remove"} or {"notify": ...}, ...],
      "conditions": [{"table", "key", "seq" or "etag"} or {"filter", "last_seq" or "after"}, ...]}
 
@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from lanyinglog.errors import BadBatch, BadRequest
 from lanyinglog.format import json_payloads, rooms
 from lanyinglog.format.conditions import CONDITIONS_MAX, TOO_MANY_CONDITIONS, Condition, Requirement
+from lanyinglog.format.deletions import deletion
 from lanyinglog.format.increments import Increment
 from lanyinglog.format.json_lines import from_row
 from lanyinglog.format.notifications import Notification
@@ -128,12 +129,24 @@ def _item(row: object, position: int) -> Item:
             return parse_change(row)
         if isinstance(row, dict) and "notify" in row:
             return _notification(row)
+        if isinstance(row, dict) and "delete" in row:
+            return _deletion(row)
         parsed = from_row(row)
     except ValueError as error:
         raise BadBatch(f"message {position}: {error}") from error
     if parsed.topic is None:
         raise BadBatch(f"message {position} has no topic")
     return parsed.topic, parsed.payload, parsed.key, parsed.headers
+
+
+def _deletion(row: Mapping[str, Any]) -> Item:
+    match row:
+        case {"topic": str(topic), "seq": seq, "delete": True, **others} if type(seq) is int and not others:
+            try:
+                return deletion(topic, seq)
+            except BadRequest as error:
+                raise ValueError(error.message) from error
+    raise ValueError('the deletion of a message is like {"topic": "chat.7", "seq": 81, "delete": true}')
 
 
 def _notification(row: Mapping[str, Any]) -> Item:

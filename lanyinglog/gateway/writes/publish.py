@@ -10,6 +10,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from http import HTTPStatus
@@ -28,6 +29,7 @@ from lanyinglog.client.producer.publisher import Publisher
 from lanyinglog.errors import BadBatch, BadRequest, BadTopic, Conflict, Forbidden, LanyingError, NoLeader, Outcome
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX, RUNS_MAX, check_run_count, pack_headers
 from lanyinglog.format.conditions import Condition, Requirement
+from lanyinglog.format.deletions import deletion
 from lanyinglog.format.json_lines import from_line, utc_time
 from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
 from lanyinglog.format.per_log import MAIN
@@ -37,7 +39,7 @@ from lanyinglog.format.tables import Change, RunChanges
 from lanyinglog.format.topics import TABLE_PREFIX, check_published
 from lanyinglog.gateway.http import idempotency_key
 from lanyinglog.gateway.http.responses import LINES, Refused, Response, as_json, problem
-from lanyinglog.gateway.routing.parameters import TOPIC_SCHEMA, Parameter, number, read_time, switch
+from lanyinglog.gateway.routing.parameters import TOPIC_SCHEMA, Parameter, integer, number, read_time, switch
 from lanyinglog.gateway.routing.request import Request, too_large
 from lanyinglog.gateway.storing.write import Numbered, Once, Pooled, Write
 from lanyinglog.gateway.writes import batch_json
@@ -68,6 +70,7 @@ IDEMPOTENCY_KEY = Parameter(
 IDENTIFIED_BY = switch("identified_by", "key", "With key, the Idempotency-Key alone tells a retry, whatever the body.")
 TOPIC = Parameter("topic", "The message's topic.", check_published, TOPIC_SCHEMA, "path")
 KEY = Parameter("key", "The message's key.", str.encode, {"type": "string"})
+SEQ = replace(integer("seq", "The message's seq.", least=1), location="path")
 IF_LAST_SEQ = Parameter(
     "if_last_seq",
     "Publish only if the topic has no message after this seq, or after this after value of a read.",
@@ -132,9 +135,19 @@ async def payload(request: Request) -> Response:
     return as_json(await store_items(request, [message], began, [condition]))
 
 
+async def delete_message(request: Request) -> Response:
+    """Delete one message, with its dead letters and its retained MQTT message. It needs a key with --delete.
+    It is no error if the message is already gone. The response has the seq of the deletion, which is a message too.
+    """
+    began = time.monotonic()
+    request.refuse_headers("a message never changes, so its deletion needs no condition", "If-Match")
+    item = deletion(request.values[TOPIC.name], request.values[SEQ.name])
+    return as_json(await store_items(request, [item], began))
+
+
 async def messages(request: Request) -> Response:
     """Publish messages as JSON. An object is one message, an array is an atomic batch, and NDJSON is a stream.
-    A batch may also put and delete rows, change the members of rooms, and notify users.
+    A batch may also delete messages, put and delete rows, change the members of rooms, and notify users.
     As an object with messages, it may have conditions.
     """
     began = time.monotonic()

@@ -9,6 +9,7 @@ import re
 from collections.abc import Mapping, Sequence
 
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
+from lanyinglog.format.deletions import Deletion
 from lanyinglog.format.tables import Change
 
 PARENT, STATE = "traceparent", "tracestate"
@@ -37,7 +38,9 @@ def context_of(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def traced(items: Sequence[Item], context: Mapping[str, str]) -> Sequence[Item]:
-    """The batch ``items`` with ``context``, if it has room. Changes to tables and messages with their own get none."""
+    """The batch ``items`` with ``context``, if it has room. Changes to tables, deletions and messages with their own
+    context get none.
+    """
     if not context:
         return items
     changed = [_traced(item, context) for item in items]
@@ -47,7 +50,9 @@ def traced(items: Sequence[Item], context: Mapping[str, str]) -> Sequence[Item]:
 def _traced(item: Item, context: Mapping[str, str]) -> Item:
     topic, payload, key, headers = item
     headers = headers or {}
-    if isinstance(item, Change) or len(headers) > _HEADERS_MAX or any(name.lower() == PARENT for name in headers):
+    if isinstance(item, Change | Deletion):
+        return item
+    if len(headers) > _HEADERS_MAX or any(name.lower() == PARENT for name in headers):
         return item
     return topic, payload, key, {**headers, **context}
 
