@@ -185,11 +185,15 @@ class AdministrationCalls(ABC):
     async def purge(self, filter: str) -> dict[str, Any]:
         """Makes all existing messages in topics that match ``filter`` unreadable, on all nodes.
 
-        It also drops their pending dead letters, and deletes the topics' retained MQTT messages. Other topics, seqs and
-        later messages are unaffected. The nodes erase the messages from their files within about a day. Returns the
-        same as `log_info`. Raises `BadTopic` for an invalid filter.
+        It also deletes their dead letters and their retained MQTT messages. Other topics, seqs and later messages are
+        unaffected. The nodes erase the messages from their files within about a day.
+
+        Returns what `log_info` does, but without ``messages``, ``topics`` and ``counts_exact``, because counting takes
+        long in a large log. Raises `BadTopic` for an invalid filter, and for one that matches nothing although it would
+        with the escapes of a user's name (`topic_token`).
         """
-        return await self.ask("topic_purge", filter=check_filter(filter), number=secrets.randbelow(SEQ_MAX) + 1)
+        info = await self.ask("topic_purge", filter=check_filter(filter), number=secrets.randbelow(SEQ_MAX) + 1)
+        return {name: value for name, value in info.items() if name not in ("messages", "topics", "counts_exact")}
 
     async def add_member(self, node: str, peer: str) -> dict[str, Any]:
         """Adds ``node``, whose peer address is ``peer`` (``host:port``), to the cluster. It votes after catching up.

@@ -70,8 +70,6 @@ def targets_of_run(topic: str, encoded: bytes, start: int, stop: int, count: int
     Raises `BadBatch` unless they are valid. The state machine calls this, so new rules need a feature level.
     """
     subject = topic.removeprefix(DELETED_PREFIX)
-    if is_reserved(subject):
-        raise BadBatch(f"the messages of {subject!r} can't be deleted, because that topic is reserved")
     if encoded[start + CODEC_AT] != CODEC_NONE:
         raise BadBatch("deletions must not be compressed")
     body = encoded[start + RUN_HEADER_BYTES + len(topic.encode()) : stop]
@@ -100,8 +98,12 @@ def targets_of_runs(encoded: bytes, runs: Iterable[SkimmedRun]) -> list[Target]:
 
 
 def targets_of(batch: BatchView) -> list[Target]:
-    """What the deletions in ``batch`` name. Raises `BadBatch`."""
-    return targets_of_runs(batch.encoded, ((run.topic, run.count, run.start, run.stop) for run in batch.runs))
+    """What the deletions in a client's ``batch`` name. Raises `BadBatch`."""
+    targets = targets_of_runs(batch.encoded, ((run.topic, run.count, run.start, run.stop) for run in batch.runs))
+    for topic, _ in targets:
+        if is_reserved(topic):  # only the leader deletes there, and only copies
+            raise BadBatch(f"the messages of {topic!r} can't be deleted, because that topic is reserved")
+    return targets
 
 
 def has_deletions(batch: BatchView) -> bool:

@@ -48,6 +48,9 @@ WILL_BATCH_BYTES_MAX = 2 * WILL_BYTES_MAX + (8 << 10)
 ALL_WILLS_BYTES_MAX = 256 << 20
 SEQ_BYTES = 8
 
+HEADER_PREFIX = "mqtt-"
+"""Begins the headers in which a message keeps what is particular to MQTT."""
+RETAIN_HEADER = "mqtt-retain"
 RETAINED_TABLE = "mqtt.retained"
 """Retained messages, keyed by their topic as the log spells it."""
 EXPIRY_HEADER = "mqtt-expiry"

@@ -1,7 +1,8 @@
 """Retention rules, which give some topics of a log their own age, and what they mean for a reader.
 
 A rule is a filter with an age, or with none. Two rules overlap only if one contains the other, so each topic has one
-narrowest rule, and that decides. Its *watermark* is the seq up to which the messages of its topics have expired.
+narrowest rule, and that decides. It also decides for the deletions of the topic's messages.
+Its *watermark* is the seq up to which the messages of its topics have expired.
 
 A reader's filters may span several rules. The lowest of their watermarks is its *floor*: it can jump there without
 missing a message that remains. The highest is its *ceiling*: below that it may have missed one.
@@ -19,7 +20,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from lanyinglog.errors import Trimmed
-from lanyinglog.format.topics import covers, is_named_only
+from lanyinglog.format.topics import covers, is_named_only, subject_of
 
 RULES_MAX = 256
 ALL_TOPICS = ">"
@@ -184,12 +185,14 @@ class _Layout:
         return [rule for token in (first, "*", ">") for rule in self._by_first_token.get(token, ())]
 
     def _narrowest(self, pattern: str) -> str | None:
+        pattern = subject_of(pattern)
         return _narrowest(self._candidates(pattern), pattern)
 
     def _around(self, topics: str) -> str | None:
         return _narrowest((rule for rule in self._candidates(topics) if rule != topics), topics)
 
     def _concerning(self, pattern: str) -> tuple[str | None, ...]:
+        pattern = subject_of(pattern)
         partly = [rule for rule in self._candidates(pattern) if overlaps(rule, pattern) and not contains(rule, pattern)]
         return (self.narrowest(pattern), *partly)
 

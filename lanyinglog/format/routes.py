@@ -164,7 +164,7 @@ class Routes:
     def refusal(self, log: str, topics: Iterable[str]) -> WrongLog | None:
         """The error with which ``log`` refuses a batch of ``topics``, or None if they are all its own."""
         for topic in topics:
-            if (right := self.log_of(topic)) != log and not topic.startswith(DEAD_PREFIX):
+            if (right := self.log_of(topic)) != log and not subject_of(topic).startswith(DEAD_PREFIX):
                 return WrongLog(f"the topic {topic!r} is in the log {right}, not in {log}", hint=right)
         return None
 
@@ -202,7 +202,7 @@ class Routes:
 
         Filters for dead letters fit any log, and alone they mean ``main``.
         """
-        logs = self.logs_of(pattern for pattern in filters if not pattern.startswith(DEAD_PREFIX))
+        logs = self.logs_of(pattern for pattern in filters if not subject_of(pattern).startswith(DEAD_PREFIX))
         if len(logs) > 1:
             raise AmbiguousLog(
                 f"a group reads one log, but the filters of {group!r} ({', '.join(filters)}) span the logs"

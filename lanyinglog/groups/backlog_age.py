@@ -86,6 +86,8 @@ class BacklogAge:
             return None
         if not hides_the_same(search.purged, reader.purged, (*group.settings.filters, DEAD + name)):
             return None
+        if search.seq in reader.purged.deleted:
+            return None
         is_oldest = _next_open(group, max(self._start(name, group), reader.first_seq)) == search.seq
         return search.stored_ns if is_oldest else None
 
@@ -100,7 +102,7 @@ class BacklogAge:
         """When the oldest unsettled message of group ``name`` was stored (ns), or None if none was found."""
         reader, group = self._reader, self._reader.group_table[name]
         filters = (*group.settings.filters, DEAD + name)  # includes redriven dead letters
-        seq, purged = self._start(name, group), reader.purged
+        seq, purged = self._start(name, group), reader.purged.of_runs
         if len(self._searches) > 2 * len(reader.group_table) + 1_000:
             self._searches = {
                 known_name: search for known_name, search in self._searches.items() if known_name in reader.group_table

@@ -113,15 +113,17 @@ class DeadLetterWriter:
                 async with self._reading:
                     await self._term.budget.spend(32)
                     found = await self._term.run_with(seq, active)
-                    batch = None
+                    batch, topic = None, ""
                     if found is not None:
+                        topic = found.run.topic
                         batch = await self._group_reader.dead_letter(found, dispatcher.name, dead_letter)
                     del found  # the run has up to 64 MiB, and many dead letters wait for their commits at once
                     if batch is not None:
                         wait_s = self._term.charge(active, 1, len(batch))
                         if wait_s:
                             await trio.sleep(wait_s)
-                if batch is not None:
+                # After a purge in the meantime, the search for copies might miss this one.
+                if batch is not None and not self._group_reader.is_purged(topic, seq):
                     preconditions = Preconditions(
                         [(dispatcher.name, dispatcher.group.revision, seq)], is_dead_letter=True
                     ).encode()
@@ -132,7 +134,7 @@ class DeadLetterWriter:
                 _log.warning("dead_letter_not_made", group=dispatcher.name, seq=seq, why=error.message)
                 is_missed = True
             except (Lost, UnknownGroup):
-                pass  # an earlier attempt succeeded, or the group is gone
+                pass  # an earlier attempt succeeded, the message is deleted, or the group is gone
             except LanyingError as error:
                 _log.warning("dead_letter_waits", group=dispatcher.name, seq=seq, why=error.message)
                 await trio.sleep(RETRY_S)

@@ -45,12 +45,19 @@ def overtaken_seq(rules: Rules, group: Group) -> int:
 
 
 def hides_the_same(earlier: Purged, later: Purged, filters: Sequence[str]) -> bool:
-    """Whether a read of ``filters`` finds the same under both. Other topics may expire every few seconds."""
+    """Whether both purge and expire the same messages of ``filters``. Other topics may expire every few seconds."""
     if earlier is later:
         return True
     if earlier.filters is not later.filters and (earlier.filters or later.filters):
         return False
     return _watermarks(earlier.rules, filters) == _watermarks(later.rules, filters)
+
+
+def reads_the_same(earlier: Purged, later: Purged, filters: Sequence[str], seqs: range) -> bool:
+    """Whether a read of ``filters`` finds the same of ``seqs`` under both."""
+    if earlier.deleted.count_within(seqs.start, seqs.stop) != later.deleted.count_within(seqs.start, seqs.stop):
+        return False
+    return hides_the_same(earlier, later, filters)
 
 
 def _watermarks(rules: Rules, filters: Sequence[str]) -> dict[str | None, int]:

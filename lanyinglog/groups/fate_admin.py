@@ -167,7 +167,7 @@ class FateAdmin:
         seq = question.message.seq
         if question.head is None or seq < self._reader.first_seq:
             return False
-        return seq > self._reader.purged.seq_of(question.head.topic)
+        return not self._reader.purged.hides_message(question.head.topic, seq)
 
     def _why_letters_unknown(self, name: str, group: Group, seq: int) -> str | None:
         if self._messages.knows_letters(name, group, seq):

@@ -23,7 +23,7 @@ from lanyinglog.log.page import BackwardPage, BoundedPage
 from lanyinglog.log.reader import LogReader
 from lanyinglog.machine.groups import Group
 from lanyinglog.machine.letter_index import IndexedLetter, LetterIndex, Redriven
-from lanyinglog.machine.purge import Purged
+from lanyinglog.machine.purge import NOTHING_HIDDEN, Purged
 
 SEARCH_S_MAX = 3.0
 FURTHER_SEARCH_S_MAX = 0.3
@@ -76,7 +76,7 @@ class FateReader:
             self._unfinished = trio.Event()
 
     async def head(self, seq: int) -> MessageHead | None:
-        """Returns message ``seq`` without its payload, or None if it was trimmed or purged, or is malformed."""
+        """Returns message ``seq`` without its payload, or None if it is trimmed or hidden, or is malformed."""
         try:
             page = await self._reader.read_into(BoundedPage.of_all(after=seq - 1, last=seq, bytes_max=1))
         except Trimmed:
@@ -98,7 +98,7 @@ class FateReader:
             return None
         item = page.items[0]
         run = await self._decode(item)
-        if run is None or seq <= self._reader.purged.seq_of(run.topic):
+        if run is None or self._reader.purged.hides_message(run.topic, seq):
             return None
         at = seq - item.first_seq
         return MessageHead(run.topic, item.timestamp + at, run.key(at), run.headers(at))
@@ -162,7 +162,7 @@ class FateReader:
     async def _index_older_letters(self) -> None:
         index = self.letter_index
         end = index.known_after = self._known_after
-        page = await self._step_back(DEAD + ">", end, Purged())  # the message of a purged letter has still died
+        page = await self._step_back(DEAD + ">", end, NOTHING_HIDDEN)  # the message of a purged letter has still died
         newest_first: dict[str, list[tuple[int, int]]] = defaultdict(list)
         for item in page.items:
             run = await self._decode(item)

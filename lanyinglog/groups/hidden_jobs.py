@@ -1,4 +1,4 @@
-"""Settles the open jobs that a purge or new filters have hidden from their consumer group.
+"""Settles the open jobs that a purge, a deletion or new filters have hidden from their consumer group.
 
 A group skips such a job when it next reads it. That may be never, if the job has failed and waits for a day, or if its
 worker has died. Until then the job would hold back retention, and in an ordered group the later jobs of its key.
@@ -16,9 +16,11 @@ from typing import Any, Protocol
 import trio
 
 from lanyinglog.errors import Trimmed, UnknownGroup
+from lanyinglog.format.deletions import Target
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import overlap
+from lanyinglog.format.topics import matcher, subject_of
 from lanyinglog.groups.delivery.ready_queue import ranges_of
 from lanyinglog.groups.group import ActiveGroup
 from lanyinglog.groups.group_reader import GroupReader
@@ -26,6 +28,7 @@ from lanyinglog.groups.work_budget import WorkBudget
 from lanyinglog.log.reader import LogReader
 
 _PAGE_MESSAGES_MAX = 1_024
+_GROUPS_AT_ONCE = 256
 
 
 class HidingTerm(Protocol):
@@ -53,12 +56,32 @@ class HiddenJobs:
             active = self._term.active(name)
             if active is None and not group.failed:
                 continue
-            if not any(overlap(pattern, own) for own in (*group.settings.filters, DEAD + name)):
+            if not any(overlap(pattern, subject_of(own)) for own in (*group.settings.filters, DEAD + name)):
                 continue
             if active is not None:
                 await self._term.budget.spend(active.dispatcher.size)
                 active.note_purges(self._reader.purged)
             await self.settle(name, self.delivered(name))
+
+    async def settle_deleted(self, targets: Sequence[Target]) -> None:
+        """Settles the jobs of all groups whose messages are among the deleted ``targets``."""
+        seqs = {target.seq for target in targets}
+        topics = {target.topic for target in targets}
+        for number, (name, group) in enumerate(list(self._reader.group_table.items()), 1):
+            if number % _GROUPS_AT_ONCE == 0:
+                await trio.lowlevel.checkpoint()
+            active = self._term.active(name)
+            if not group.failed and (active is None or active.is_idle):
+                continue
+            if not any(map(matcher((*group.settings.filters, DEAD + name)), topics)):
+                continue
+            await self._term.budget.spend(1 + len(seqs))
+            delivered = {seq for seq in seqs if seq in group.failed}
+            if active is not None and any(map(group.is_open, seqs)):
+                await self._term.budget.spend(active.dispatcher.size // 8)
+                delivered |= seqs.intersection(active.dispatcher.delivered)
+            if delivered:
+                await self.settle(name, RangeSet.of_numbers(delivered))
 
     def delivered(self, name: str) -> RangeSet:
         """The open jobs of a group that some worker has had. The group skips the others by itself."""

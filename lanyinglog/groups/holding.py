@@ -68,6 +68,8 @@ class _FirstJob(NamedTuple):
         """Whether it is the job of ``filters`` that was found ``earlier``, and that has not been hidden since."""
         if earlier is None or (earlier.revision, earlier.seq) != (self.revision, self.seq):
             return False
+        if self.seq in self.purged.deleted:
+            return False
         return hides_the_same(earlier.purged, self.purged, filters)
 
 
@@ -203,7 +205,7 @@ class HoldingGroups:
         await self._budget.spend(_SEARCH_WORK)
         if await self._term.hidden_jobs.settle(name, RangeSet.of_numbers([oldest.seq])):
             await self._term.hidden_jobs.settle(name, RangeSet.of_numbers(group.failed.within(oldest.seq, middle)))
-        self._first_failed[name] = oldest
+        self._first_failed[name] = oldest._replace(purged=oldest.purged.of_runs)
 
     def _is_at_first_job(self, name: str, group: Group) -> bool:
         """Whether an earlier search has found that the group's first unsettled message is one of its jobs."""
@@ -270,7 +272,7 @@ class HoldingGroups:
         seq = await first_matching(reader, group.settings.filters, unsettled)
         if seq is None:
             return unsettled
-        self._first_jobs[name] = _FirstJob(group.revision, seq, purged)
+        self._first_jobs[name] = _FirstJob(group.revision, seq, purged.of_runs)
         return RangeSet(unsettled.within(0, seq))
 
 

@@ -87,4 +87,6 @@ async def commit_transaction(
         end(())
         raise
     ticket.notify(lambda: end(settled()))  # the callback runs even if the worker has disconnected
-    return await ticket.wait()
+    stored = await ticket.wait()
+    await proposer.wait_swept(batch)
+    return stored

@@ -62,8 +62,12 @@ class LogAdmin:
         self._states = states
         self._checksum_thread = trio.CapacityLimiter(1)
 
-    async def log_info(self) -> dict[str, Any]:
-        counts = await self._reader.catalog.counts()
+    async def log_info(self, counts: bool | None = None) -> dict[str, Any]:
+        """Describes the log. If ``counts`` is false it counts nothing, and gives the last counts that it has made."""
+        if counts is False:
+            counted = self._reader.catalog.last_counts
+        else:
+            counted = await self._reader.catalog.counts()
         tables = await self._reader.tables.totals()
         core, reader = self._driver.core, self._reader
         limits = asdict(core.applier.machine.log_start.retention)
@@ -74,13 +78,13 @@ class LogAdmin:
             **{f"max_{name}": limit for name, limit in limits.items()},
             "first_seq": reader.first_seq,
             "last_seq": reader.last_seq,
-            "messages": max(0, reader.last_seq - reader.first_seq + 1 - counts.purged_messages),
+            "messages": max(0, reader.last_seq - reader.first_seq + 1 - counted.purged_messages),
             "bytes": core.applier.trimmer.bytes_kept,
             "file_bytes": self._store.bytes_used(),
             "first_index": core.replica.journal.first_index,
             "last_index": core.replica.journal.last_index,
-            "topics": counts.topics,
-            "counts_exact": counts.is_exact,
+            "topics": counted.topics,
+            "counts_exact": counted.is_exact,
             "index_bytes": sum(segment.size for segment in self._index.segments),
             "unindexed_entries": sum(map(len, self._index.gaps())),
             **tables,

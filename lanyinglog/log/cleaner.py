@@ -1,10 +1,11 @@
 """Removes from a node's blocks what was hidden or trimmed after they were written. It has no clock and no task.
 
-It works in *rounds*. A round takes the rules and purges of the last checkpoint as its goal, and scans the seqs that may
-have been hidden since the round before (`Cleaned.ranges_until`). Where it finds such a message, a write replaces a few
-blocks. The end of a round is stored, so a restart repeats at most that round.
+It works in *rounds*. A round takes the rules, purges and deletions of the last checkpoint as its goal, and scans the
+seqs that may have been hidden since the round before (`Cleaned.ranges_until`). Where it finds such a message, a write
+replaces a few blocks. The end of a round is stored, so a restart repeats at most that round.
 
 A watermark says where to look. A purge does not, so all blocks are scanned for new purges together, once a day.
+Deletions wait for the same daily round, so that a block is rewritten once for all that it has lost in a day.
 
 Invariants
 
@@ -21,8 +22,10 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
+from lanyinglog.log.cut_runs import cleaned_run
 from lanyinglog.log.pace import Pace
 from lanyinglog.machine.compaction import Cleaned, RetentionState
+from lanyinglog.machine.deleted_seqs import NONE_DELETED, DeletedSeqs
 from lanyinglog.store.blocks import Block, CorruptBlock, pack_blocks
 from lanyinglog.store.stored_blocks import StoredBlocks
 from lanyinglog.store.stored_log import StoredLog
@@ -42,6 +45,8 @@ class _CleaningRound(NamedTuple):
     goal: Cleaned
     ranges: deque[range]
     """The seqs that are left to scan."""
+    deleted: DeletedSeqs
+    """No block has the content of these messages once the round has ended."""
 
 
 class Cleaner:
@@ -56,6 +61,7 @@ class Cleaner:
         row = store.cleaned()
         self.cleaned = Cleaned() if row is None else Cleaned.decode(row)
         self._round: _CleaningRound | None = None
+        self._erased = NONE_DELETED  # deleted messages that no block has; after a start, none is known
         self._purge_scan_at = -math.inf
         self.pace = Pace()
         self.due_at = math.inf
@@ -69,14 +75,19 @@ class Cleaner:
         """Notes that ``writes`` is on disk, after which the last checkpoint has ``retained``."""
         self._retained = retained
         if writes.cleaned is not None:
-            self.cleaned, self._round = Cleaned.decode(writes.cleaned), None
+            self._end_round(Cleaned.decode(writes.cleaned))
         if writes.splice is not None and writes.splice.peer_applied is not None:
             # A peer's blocks may have what this node has cleaned already.
             self.cleaned, self._round, self.damage = Cleaned(), None, None
-            self._purge_scan_at, self.wants_write = -math.inf, False
+            self._purge_scan_at, self.wants_write, self._erased = -math.inf, False, NONE_DELETED
         if self.damage is not None and self.damage.last_seq <= self._store.start().seq:
             self.damage = None
         self._look_again()
+
+    def _end_round(self, cleaned: Cleaned) -> None:
+        if self._round is not None:
+            self._erased = self._round.deleted
+        self.cleaned, self._round = cleaned, None
 
     def _look_again(self) -> None:
         has_request = self._retained.requested_at > self.cleaned.requested_at
@@ -108,7 +119,7 @@ class Cleaner:
             return False
         if blocks.state.compacted is None:
             # Without blocks there is nothing to clean, and no state to store.
-            self.cleaned, self._round = self._round.goal, None
+            self._end_round(self._round.goal)
             self._look_again()  # a request may have come during the round
             return False
         for block in self._next_blocks(blocks, self._round.ranges):
@@ -120,16 +131,20 @@ class Cleaner:
     def _next_round(self, blocks: StoredBlocks, now: float) -> _CleaningRound | None:
         retained, cleaned = self._retained, self.cleaned
         goal = cleaned._replace(rules=retained.purged.rules)
+        daily_goal = goal._replace(purged_at=retained.purged_at, deleted_at=retained.deleted_at)
+        has_daily_work = retained.purged_at > cleaned.purged_at or retained.deleted_at > cleaned.deleted_at
         # A request is carried out only when the entries before it have become blocks.
         if retained.requested_at > cleaned.requested_at and blocks.state.first >= retained.first_entry:
-            goal = goal._replace(purged_at=retained.purged_at, requested_at=retained.requested_at)
-        elif retained.purged_at > cleaned.purged_at and now >= self._purge_scan_at:
-            goal = goal._replace(purged_at=retained.purged_at)
+            goal = daily_goal._replace(requested_at=retained.requested_at)
+        elif has_daily_work and now >= self._purge_scan_at:
+            goal = daily_goal
             self._purge_scan_at = now + PURGE_SCAN_S
-        ranges = cleaned.ranges_until(goal)
-        if ranges or goal.requested_at > cleaned.requested_at:
-            return _CleaningRound(goal, deque(ranges))
-        if retained.purged_at > cleaned.purged_at:
+        has_deletions = goal.deleted_at != cleaned.deleted_at
+        deleted = retained.purged.deleted if has_deletions else self._erased
+        ranges = cleaned.ranges_until(goal, deleted.ranges_since(self._erased) if has_deletions else ())
+        if ranges or has_deletions or goal.requested_at > cleaned.requested_at:
+            return _CleaningRound(goal, deque(ranges), deleted)
+        if has_daily_work:
             self.due_at = self._purge_scan_at
         return None
 
@@ -143,8 +158,10 @@ class Cleaner:
         return _first(blocks, ranges[0].start - 1, ranges[0].stop - 1, STEP_BLOCKS_MAX, STEP_BYTES_MAX)
 
     def _has_hidden(self, block: Block) -> bool:
-        hides = self._retained.purged.hides
-        return any(hides(topic, first_seq) for topic, first_seq, _, _, _, _ in block.locations())
+        purged = self._retained.purged
+        if purged.deleted.first_from(block.after + 1) <= block.end.seq:
+            return any(cleaned_run(run, purged) is not run for run in block.runs())
+        return any(purged.hides(topic, first_seq) for topic, first_seq, _, _, _, _ in block.locations())
 
     def _trimmed_seq(self, blocks: StoredBlocks) -> int:
         """The seq up to which the log's own limits let blocks go."""
@@ -203,8 +220,8 @@ class Cleaner:
             before = blocks.stored(old[0].after)
             if before.has_room:
                 old.insert(0, before)
-        hides = self._retained.purged.hides
-        kept = [run for block in old for run in block.runs() if not hides(run.topic, run.last_seq)]
+        cleaned = (cleaned_run(run, self._retained.purged) for block in old for run in block.runs())
+        kept = [run for run in cleaned if run is not None]
         new = pack_blocks(old[0].after, old[-1].end, kept)
         return Writes(splice=Splice(old[0].after, old[-1].end.seq, [(block.key, block.value) for block in new]))
 

@@ -9,7 +9,9 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 
+from lanyinglog.errors import BadBatch
 from lanyinglog.format.batch import crc32c, topic_and_count
+from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.log.applier import Applier
 from lanyinglog.log.page import BoundedPage
 from lanyinglog.machine.state_machine import locate_runs
@@ -80,4 +82,13 @@ class MessageSample:
     def _checksum(self, topic: str, first_seq: int, timestamp: int, run: bytes) -> int:
         if self._purged.hides(topic, first_seq):
             return 0
+        count = topic_and_count(run, 0)[1]
+        deleted = [seq - first_seq for seq in self._purged.deleted.within(first_seq, first_seq + count)]
+        if len(deleted) == count:
+            return 0
+        if deleted:  # some nodes have blanked them already
+            try:
+                run = DecodedRun(run).body_with_blanks(deleted)
+            except BadBatch:
+                return 0  # `cleaned_run` drops such a run
         return int(crc32c(_RUN_START.pack(first_seq, timestamp) + run))

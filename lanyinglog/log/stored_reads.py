@@ -310,7 +310,7 @@ class History:
                 found = self._checked_run(segment, posting, views, allowance)
                 if found is not None:
                     _, _, timestamp, _, run = found
-                    count.add_item(Item(first_seq, timestamp, messages, memoryview(run)))
+                    count.add_stored(Item(first_seq, timestamp, messages, memoryview(run)))
                 work += RUN_WORK + (stop - start) // POSTING_BYTES
             if count.is_done:
                 return

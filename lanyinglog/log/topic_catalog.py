@@ -27,7 +27,7 @@ COUNT_PAUSES = 4
 
 
 class TopicCounts(NamedTuple):
-    """The numbers of a log's topics, and of its messages that are purged or expired. ``is_exact`` is False if
+    """The numbers of a log's topics, and of its messages that are hidden. ``is_exact`` is False if
     ``topics`` is an estimate, or if the counts are not up to date.
     """
 
@@ -80,8 +80,12 @@ class TopicCatalog:
                     is_current = await self._count()
             if self._counting is not None:
                 self._unfinished.set()
-        sample = self._counts.topics
-        return TopicCounts(sample.count, self._counts.purged_messages, is_current and sample.is_exact)
+        return self.last_counts._replace(is_exact=is_current and self._counts.topics.is_exact)
+
+    @property
+    def last_counts(self) -> TopicCounts:
+        """The result of the last count, which may be long ago."""
+        return TopicCounts(self._counts.topics.count, self._counts.purged_messages, is_exact=False)
 
     async def run(self) -> None:
         """Finishes the counts that callers did not wait for, until cancelled."""

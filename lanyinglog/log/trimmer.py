@@ -35,6 +35,7 @@ from typing import NamedTuple
 
 from lanyinglog.errors import CorruptEntry
 from lanyinglog.log.block_limits import block_trim_point
+from lanyinglog.log.cut_runs import cleaned_run
 from lanyinglog.log.hold_report import HoldReport
 from lanyinglog.log.message_age import Arrivals
 from lanyinglog.log.pace import Pace
@@ -372,14 +373,16 @@ class Trimmer:
         return Trim(base.applied + 1, base.last_seq, base.last_timestamp, changes.rows, changes.postings, splice)
 
     def _kept_runs(self, entry: Entry, runs: Sequence[RunLocation]) -> list[KeptRun]:
-        """Those of the ``runs`` of ``entry`` that can still be read."""
+        """What can still be read of the ``runs`` of ``entry``."""
         if not runs or runs[-1][1] + runs[-1][3] <= self.retained.first_seq:
             return []
-        return [
-            KeptRun(topic, seq, seq + count - 1, timestamp, entry.index, entry.command[start:stop])
+        first_seq, purged = self.retained.first_seq, self.retained.purged
+        kept = (
+            cleaned_run(KeptRun(topic, seq, seq + count - 1, timestamp, entry.index, entry.command[start:stop]), purged)
             for topic, seq, timestamp, count, start, stop in runs
-            if self.retained.keeps(topic, seq + count - 1)
-        ]
+            if seq + count > first_seq
+        )
+        return [run for run in kept if run is not None]
 
     def _has_room_for(self, entries: Sequence[Entry]) -> bool:
         """Whether the blocks of ``entries`` fit into the store's room, or take less than the entries do."""

@@ -21,6 +21,7 @@ import trio
 
 from lanyinglog.errors import CorruptEntry, LanyingError
 from lanyinglog.format.retention_rules import Rules, TopicRule
+from lanyinglog.format.topics import with_deletions
 from lanyinglog.log import trimmer
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.hold_report import HoldReport
@@ -66,7 +67,8 @@ class _NewestRun(BackwardCount):
     """Searches for the newest readable run of the rule ``topics`` that lies wholly from after ``after`` to ``end``."""
 
     def __init__(self, topics: str, purged: Purged, *, after: int, end: int) -> None:
-        super().__init__(end=end, left=1, filters=(topics,), purged=purged, after=after)
+        # A watermark ends a run, even if the last messages of that run are deleted.
+        super().__init__(end=end, left=1, filters=with_deletions([topics]), purged=purged.of_runs, after=after)
         self._last = end
         self._matches = partial(_decides, purged.rules, topics)  # a method would be a cycle (`process.gc_tuning`)
 

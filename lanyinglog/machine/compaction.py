@@ -1,7 +1,8 @@
 """Which entries the nodes are to compact into blocks (`store.blocks`), as a part of the state.
 
-A purge or a watermark hides messages, and this part notes how far. The leader then proposes an entry before which each
-node keeps only the messages that remain. That changes nothing that can be read, so nodes do it at their own pace.
+A purge, a watermark or a deletion hides messages, and this part notes how far. The leader then proposes an entry before
+which each node keeps only the messages that remain. That changes nothing that can be read, so nodes do it at their own
+pace.
 
 A *request* also asks them to clean their blocks at once. An administrator makes one, and so does a leader that is short
 of space. It is known by the index of its entry.
@@ -10,6 +11,7 @@ of space. It is known by the index of its entry.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest
@@ -74,41 +76,43 @@ class RetentionState(NamedTuple):
     compacted_before: int = 1
     purged_at: int = 0
     requested_at: int = 0
+    deleted_at: int = 0
+    """The index of the entry that last asked to erase the deleted messages (`Deletions.swept_at`)."""
 
     @property
     def first_entry(self) -> int:
         """The index of the first entry that is neither trimmed nor compacted."""
         return max(self.first_index, self.compacted_before)
 
-    def keeps(self, topic: str, last_seq: int) -> bool:
-        """Whether the run of ``topic`` that ends at ``last_seq`` can still be read."""
-        return last_seq >= self.first_seq and last_seq > self.purged.seq_of(topic)
-
 
 class Cleaned(NamedTuple):
-    """How far a node has cleaned: its blocks have nothing that ``rules`` have expired, or that was purged up to the
-    entry ``purged_at``, and it has carried out the request ``requested_at``.
+    """How far a node has cleaned: its blocks have nothing that ``rules`` have expired, that was purged up to the entry
+    ``purged_at``, or that was deleted up to the entry ``deleted_at``. It has carried out the request ``requested_at``.
     """
 
     rules: Rules = NO_RULES
     purged_at: int = 0
     requested_at: int = 0
+    deleted_at: int = 0
 
     def encode(self) -> bytes:
-        return codec.pack([[list(rule) for rule in self.rules], self.purged_at, self.requested_at])
+        return codec.pack([[list(rule) for rule in self.rules], *self[1:]])
 
     @classmethod
     def decode(cls, row: bytes) -> Cleaned:
-        rules, purged_at, requested_at = codec.unpack(row)
-        return cls(Rules(TopicRule(*fields) for fields in rules), purged_at, requested_at)
+        rules, *indexes = codec.unpack(row)
+        return cls(Rules(TopicRule(*fields) for fields in rules), *indexes)
 
-    def ranges_until(self, goal: Cleaned) -> list[range]:
-        """The seqs that must be cleaned to get from here to ``goal``, in order."""
+    def ranges_until(self, goal: Cleaned, deleted: Iterable[range] = ()) -> list[range]:
+        """The seqs that must be cleaned to get from here to ``goal``, in order. The caller has to know where messages
+        were ``deleted`` in between.
+        """
         if goal.purged_at != self.purged_at:
             return [range(1, SEQ_MAX)]
         # The topics of a rule that is gone now belong to another, and were cleaned only up to its own watermark.
         gone = [rule.watermark for rule in self.rules if goal.rules.get(rule.topics) is None]
         moves = [(min([self.rules.watermark_of(rule.topics), *gone]), rule.watermark) for rule in goal.rules]
+        moves += [(seqs.start - 1, seqs.stop - 1) for seqs in deleted]
         ranges: list[range] = []
         for after, last_seq in sorted(move for move in moves if move[0] < move[1]):
             if ranges and after < ranges[-1].stop:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from lanyinglog.format.deletions import Target
 from lanyinglog.format.levels import COMPACTION_SINCE, HOLD_SINCE, RECEIPTS_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.mqtt_sessions import OUTBOX, RETAINED_TABLE
@@ -32,6 +33,7 @@ from lanyinglog.machine.commands import (
     KIND_SETTINGS,
     KIND_SETTLEMENT,
     KIND_SHORTEN_DELAYED,
+    KIND_SWEEP,
     KIND_TRIM,
     KIND_UPKEEP,
     KIND_WATERMARK,
@@ -39,6 +41,7 @@ from lanyinglog.machine.commands import (
 )
 from lanyinglog.machine.compaction import Compaction, RetentionState
 from lanyinglog.machine.delayed import DelayedBatches
+from lanyinglog.machine.deletions import Deletions
 from lanyinglog.machine.eras import Eras
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups
@@ -88,6 +91,7 @@ PARTS: Sequence[tuple[bytes, type[Part], Mapping[int, Callable[[Any, bytes, Appl
     (b"w", Receipts, {KIND_ABORT: Receipts.abort}),
     (b"k", Compaction, {KIND_COMPACT: Compaction.compact}),
     (b"y", RetentionRules, {KIND_RULE: RetentionRules.change, KIND_WATERMARK: RetentionRules.expire}),
+    (b"d", Deletions, {KIND_SWEEP: Deletions.sweep}),
 )
 """For each part of the state: the prefix of its row keys, and the kinds of commands that change it. A command may
 return a number, which its sender receives instead of a timestamp.
@@ -110,6 +114,7 @@ class StateParts:
         self.receipts: Receipts = self.parts[Receipts]
         self.delayed: DelayedBatches = self.parts[DelayedBatches]
         self.purges: Purges = self.parts[Purges]
+        self.deletions: Deletions = self.parts[Deletions]
         self.compaction: Compaction = self.parts[Compaction]
         self.mqtt: MqttSessions = self.parts[MqttSessions]
         self.mqtt.groups = self.groups
@@ -169,19 +174,26 @@ class StateParts:
             compacted_before=compaction.first_index,
             purged_at=compaction.purged_at,
             requested_at=compaction.requested_at,
+            deleted_at=self.deletions.swept_at,
         )
 
     @property
     def rows_since_checkpoint(self) -> int:
         """About how many rows `take_checkpoint` would have to encode."""
         parts = len(self.groups.changed) + len(self.topics.changed) + len(self.producers.changed)
-        return parts + len(self.receipts.changed) + self.table_changes.count + self.mqtt.rows_changed
+        parts += len(self.receipts.changed) + self.deletions.rows_changed
+        return parts + self.table_changes.count + self.mqtt.rows_changed
 
     def change_tables(self, changes: BatchChanges, stored: Stored, owner: str) -> None:
         self.table_changes.apply(changes, stored, owner)
         for _, run in changes:
             if run.table == RETAINED_TABLE:
                 self.mqtt.note_retained(run.keys, stored.first_seq + stored.count - 1)
+
+    def delete_messages(self, targets: Sequence[Target], stored: Stored) -> None:
+        last_seq = stored.first_seq + stored.count - 1
+        self.deletions.delete(targets, first_seq=self.log_start.first_seq, last_seq=last_seq)
+        self._update_hidden()
 
     def _after_command(self, kind: int, at: ApplyContext) -> None:
         """Lets the other parts follow a command that has changed one."""
@@ -200,21 +212,27 @@ class StateParts:
             self.mqtt.outbox.forget_removed(self.logs.routes)
         if kind in (KIND_LEVEL, KIND_TRIM) and self.level >= UNLIMITED_TOPICS_SINCE:
             self.purges.expire(self.log_start.first_seq)
+        if kind == KIND_TRIM:
+            self.deletions.expire(self.log_start.first_seq)
         if kind in (KIND_RULE, KIND_WATERMARK, KIND_TRIM):
             self.rules.forget_removed(self.log_start.first_seq)
-        self._hide_expired()
+        self._update_hidden()
         self._note_hidden(kind, at)
 
     def _note_hidden(self, kind: int, at: ApplyContext) -> None:
         """Tells `Compaction` how far a command has hidden messages."""
         if kind == KIND_WATERMARK:
             self.compaction.note_hidden(self.rules.rules.highest, at.entry, is_purge=False)
+        elif kind == KIND_SWEEP and self.deletions.swept_at == at.entry:
+            # Not at the deletion itself, because the leader reads the deleted message in order to find its copies.
+            self.compaction.note_hidden(at.last_seq, at.entry, is_purge=False)
         elif kind == KIND_PURGE and self.level >= COMPACTION_SINCE:
             self.compaction.note_hidden(at.last_seq, at.entry, is_purge=True)
         elif at.level < COMPACTION_SINCE <= self.level and self.purges.purged.filters:
             self.compaction.note_hidden(max(self.purges.purged.filters.values()), at.entry, is_purge=True)
 
-    def _hide_expired(self) -> None:
-        """Gives the rules to `Purged`, by which all readers skip what is hidden."""
+    def _update_hidden(self) -> None:
+        """Gives the rules and the deleted seqs to `Purged`, by which all readers skip what is hidden."""
         if self.purges.purged.rules is not self.rules.rules:
             self.purges.purged = self.purges.purged.with_rules(self.rules.rules)
+        self.purges.purged = self.purges.purged.with_deleted(self.deletions.seqs)

@@ -20,7 +20,8 @@ from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
 from lanyinglog.format.levels import UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.retention_rules import NO_RULES, Rules
-from lanyinglog.format.topics import TABLE_PREFIX, check_filter, has_wildcard, matcher
+from lanyinglog.format.topics import TABLE_PREFIX, check_filter, has_wildcard, is_deletion, matcher, subject_of
+from lanyinglog.machine.deleted_seqs import NONE_DELETED, DeletedSeqs
 from lanyinglog.machine.recent_changes import RecentChanges
 from lanyinglog.machine.state_part import ApplyContext
 
@@ -60,21 +61,33 @@ class Purge(NamedTuple):
 
 class Purged:
     """Which messages are hidden from all readers: ``filters`` maps each purge's filter to the seq up to which it hides
-    them, and ``rules`` say which have expired. Immutable, so that threads can read it, and a change shows as another
-    object.
+    them, ``rules`` say which have expired, and ``deleted`` has single seqs. Immutable, so that threads can read it, and
+    a change shows as another object.
+
+    Filters and rules hide whole runs. A deletion may hide any message of a run (`log.cut_runs`).
 
     A look-up does not try each filter. It writes the topic in each *shape* that some filter has, which is a pattern of
     wildcards and literal tokens, and looks that up. A purge for each of 100,000 users has one shape.
     """
 
     def __init__(
-        self, filters: Mapping[str, int] | None = None, shapes: frozenset[str] | None = None, rules: Rules = NO_RULES
+        self,
+        filters: Mapping[str, int] | None = None,
+        shapes: frozenset[str] | None = None,
+        rules: Rules = NO_RULES,
+        deleted: DeletedSeqs = NONE_DELETED,
     ) -> None:
+        self.deleted = deleted
         self.rules = rules
         self.filters: Mapping[str, int] = filters or {}
         self._shapes = frozenset(map(_shape, filter(has_wildcard, self.filters))) if shapes is None else shapes
 
     def __bool__(self) -> bool:
+        return bool(self.filters or self.rules.highest or self.deleted)
+
+    @property
+    def hides_runs(self) -> bool:
+        """Whether `seq_of` can be above 0."""
         return bool(self.filters or self.rules.highest)
 
     def seq_of(self, topic: str) -> int:
@@ -85,6 +98,8 @@ class Purged:
 
     def purged_seq_of(self, topic: str) -> int:
         """The seq up to which ``topic`` is purged, or 0. No wildcard matches a table."""
+        if topic[:1] == "$":
+            topic = subject_of(topic)
         seq = self.filters.get(topic, 0)
         if self._shapes and not topic.startswith(TABLE_PREFIX):
             tokens = topic.split(".")
@@ -98,12 +113,26 @@ class Purged:
         """Whether the message ``seq`` of ``topic`` is purged or has expired."""
         return 0 < seq <= self.seq_of(topic)
 
+    def hides_message(self, topic: str, seq: int) -> bool:
+        """Whether the message ``seq`` of ``topic`` is purged, has expired or is deleted."""
+        return self.hides(topic, seq) or seq in self.deleted
+
+    def with_deleted(self, deleted: DeletedSeqs) -> Purged:
+        if deleted is self.deleted:
+            return self
+        return Purged(self.filters, self._shapes, self.rules, deleted)
+
+    @property
+    def of_runs(self) -> Purged:
+        """The same without the deleted seqs. Whoever keeps a version for long keeps this one, which is small."""
+        return self.with_deleted(NONE_DELETED)
+
     def with_filter(self, pattern: str, seq: int) -> Purged:
         shapes = self._shapes | {_shape(pattern)} if has_wildcard(pattern) else self._shapes
-        return Purged({**self.filters, pattern: seq}, shapes, self.rules)
+        return Purged({**self.filters, pattern: seq}, shapes, self.rules, self.deleted)
 
     def with_rules(self, rules: Rules) -> Purged:
-        return Purged(self.filters, self._shapes, rules)
+        return Purged(self.filters, self._shapes, rules, self.deleted)
 
     def with_changes(self, changes: Mapping[str, int | None]) -> Purged:
         """Returns a copy in which each filter of ``changes`` hides messages up to its seq. None drops a filter. Its
@@ -115,12 +144,17 @@ class Purged:
                 filters.pop(pattern, None)
             else:
                 filters[pattern] = seq
-        return Purged(filters, self._shapes | frozenset(map(_shape, filter(has_wildcard, changes))), self.rules)
+        shapes = self._shapes | frozenset(map(_shape, filter(has_wildcard, changes)))
+        return Purged(filters, shapes, self.rules, self.deleted)
 
 
 def _shape(pattern: str) -> str:
     """The shape of a filter, with a character for each token: its wildcard, or t for a literal."""
     return "".join(token if token in ("*", ">") else "t" for token in pattern.split("."))
+
+
+NOTHING_HIDDEN = Purged()
+"""For a read that wants all that is stored. It may find blank messages (`log.cut_runs`)."""
 
 
 class Purges:
@@ -155,6 +189,8 @@ class Purges:
         """
         if purge.filter.startswith(TABLE_PREFIX):
             raise BadRequest(f"{purge.filter!r} names tables, which a purge does not change: delete their keys")
+        if is_deletion(purge.filter):
+            raise BadRequest(f"deletions are purged along with their topic: purge {subject_of(purge.filter)!r}")
         if len(self.purged.filters) >= FILTERS_MAX and purge.filter not in self.purged.filters:
             raise BadRequest(
                 f"{FILTERS_MAX} filters are purged already: set a retention limit, which removes each purge along with"

@@ -17,7 +17,7 @@ from lanyinglog.format import codec
 from lanyinglog.format.default_rules import DEFAULT_AGE_S, DEFAULT_TOPICS
 from lanyinglog.format.levels import LEVEL_MIN, RULES_SINCE
 from lanyinglog.format.retention_rules import NO_RULES, RULES_MAX, Rules, TopicRule, contains, overlaps
-from lanyinglog.format.topics import check_filter
+from lanyinglog.format.topics import check_filter, is_deletion, subject_of
 from lanyinglog.machine.retention import LogStart, Retention, check_changes
 from lanyinglog.machine.state_part import ApplyContext, OneRow
 from lanyinglog.wire.fields import SEQ_MAX
@@ -33,6 +33,8 @@ class RuleChange(NamedTuple):
     def encode(self) -> bytes:
         """The body of the command. Raises `BadRequest` or `BadTopic`."""
         check_filter(self.topics)
+        if is_deletion(self.topics):
+            raise BadRequest(f"deletions follow the rule of their topic: set that of {subject_of(self.topics)!r}")
         check_changes({"age_s": self.age_s})
         if self.remove and self.age_s is not None:
             raise BadRequest("a rule is either removed or given an age")

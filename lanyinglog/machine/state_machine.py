@@ -28,16 +28,17 @@ from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, TooManyT
 from lanyinglog.format import codec
 from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of, sender_of
 from lanyinglog.format.conditions import Attempt
+from lanyinglog.format.deletions import Target, targets_of_runs
 from lanyinglog.format.levels import (
     ALIASES_SINCE,
     AUDIT_SINCE,
+    DELETIONS_SINCE,
     OWNERS_SINCE,
     TABLES_SINCE,
     TOPICS_GO_SINCE,
     UNLIMITED_TOPICS_SINCE,
 )
 from lanyinglog.format.results import Stored
-from lanyinglog.format.topics import TABLE_PREFIX
 from lanyinglog.machine import legacy_topic_table
 from lanyinglog.machine.commands import (
     KIND_ACCESS,
@@ -157,17 +158,18 @@ class StateMachine(StateParts):
         timestamp: int,
         runs: list[RunLocation],
     ) -> Result:
-        """Applies a batch or a transaction, along with its changes to tables."""
+        """Applies a batch or a transaction, along with its changes to tables and its deletions."""
         kind, body, batch = command
         _, _, batch_runs = batch
         sender = sender_of(entry, batch_runs)
         if sender and self.level < OWNERS_SINCE:
             return BadBatch("the log's feature level does not support batches with an owner yet")
         changes: BatchChanges = ()
+        targets: Sequence[Target] = ()
         for topic, _, _, _ in batch_runs:
-            if topic.startswith(TABLE_PREFIX) and self.level >= TABLES_SINCE:
+            if topic.startswith("$"):
                 try:
-                    changes = parse_changes(entry, batch_runs)
+                    changes, targets = self._parse_effects(entry, batch_runs)
                 except BadBatch as error:
                     return error
                 break
@@ -180,7 +182,19 @@ class StateMachine(StateParts):
         if changes and isinstance(result, Stored) and not result.duplicate:
             # A retry must not change the rows again, because later batches may have changed them since.
             self.change_tables(changes, result, owner_of(entry, batch_runs))
+        if targets and isinstance(result, Stored) and not result.duplicate:
+            self.delete_messages(targets, result)
         return result
+
+    def _parse_effects(self, entry: bytes, batch_runs: Sequence[SkimmedRun]) -> tuple[BatchChanges, Sequence[Target]]:
+        """The changes to tables and the deletions in a batch. Raises `BadBatch` if one is invalid."""
+        changes: BatchChanges = ()
+        targets: Sequence[Target] = ()
+        if self.level >= TABLES_SINCE:
+            changes = parse_changes(entry, batch_runs)
+        if self.level >= DELETIONS_SINCE:
+            targets = targets_of_runs(entry, batch_runs)
+        return changes, targets
 
     def _apply_keyed_batch(
         self, index: int, body: bytes, batch: SkimmedBatch, timestamp: int, runs: list[RunLocation], sender: str
@@ -235,6 +249,10 @@ class StateMachine(StateParts):
         refusal = self.groups.verdict(preconditions.settles)
         if refusal is not None:
             return refusal
+        if preconditions.is_dead_letter and any(seq in self.deletions.seqs for _, _, seq in preconditions.settles):
+            # The leader may have looked for the message's copies already, and would never find this one.
+            self.groups.take(preconditions.settles, None, self.level)
+            return Lost("the message was deleted, so it gets no dead letter")
         if preconditions.delayed_key is not None and preconditions.delayed_key not in self.delayed.sizes:
             return Lost("the delayed batch was already published or cancelled")
         producer, number, batch_runs = batch
@@ -358,7 +376,7 @@ class StateMachine(StateParts):
                 self.parts[part].load(tables.pop(letter, {}))
         if self.level < UNLIMITED_TOPICS_SINCE:
             self.purges.purged = Purged(self.topics.purged_seqs())
-        self._hide_expired()
+        self._update_hidden()
         if tables:
             raise UnsupportedVersion(
                 f"the log's state has rows of a kind that this version of lanyinglog does not know ({min(tables)!r}):"

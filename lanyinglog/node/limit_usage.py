@@ -17,6 +17,7 @@ from lanyinglog.format.tables import TABLES_MAX
 from lanyinglog.groups.owner_admin import shared_usage
 from lanyinglog.log.driver import Driver
 from lanyinglog.log.tables.limits import TABLES_BYTES_MAX
+from lanyinglog.machine.deletions import DELETED_MAX
 from lanyinglog.machine.members import DEPARTED_MAX
 from lanyinglog.machine.purge import FILTERS_MAX
 from lanyinglog.machine.tokens.access import KEYS_MAX, REVOKED_MAX, Access
@@ -54,6 +55,7 @@ def _of_state(driver: Driver) -> dict[str, tuple[int, int]]:
         "logins": (len(access.logins), LOGINS_MAX),
         "revocations": (revocations_in_force(access, time.time_ns()), REVOKED_MAX),
         "purged filters": (len(machine.purges.purged.filters), FILTERS_MAX),
+        "deleted messages": (len(machine.deletions.seqs), DELETED_MAX),
         "retention rules": (len(machine.rules.rules), RULES_MAX),
         "removed members": (len(driver.replica.membership.current.departed), DEPARTED_MAX),
     }

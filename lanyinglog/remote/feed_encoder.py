@@ -10,6 +10,7 @@ Invariants
    source has had.
 3. Runs are consecutive, unless a `FeedState` says that messages are skipped.
 4. As on a node, no watermark of a retention rule lies beyond the follower's last seq: the feed skips instead.
+5. A follower that knows no deletions gets none. The feed skips them, which also empties its ring of deleted messages.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import Any, NamedTuple
 
 from lanyinglog.errors import NoLeader, UnsupportedVersion
 from lanyinglog.format import codec
-from lanyinglog.format.levels import LEVEL_FLOOR, RULES_SINCE
+from lanyinglog.format.levels import DELETIONS_SINCE, LEVEL_FLOOR, RULES_SINCE
 from lanyinglog.format.results import Page
 from lanyinglog.format.retention_rules import NO_RULES, Rules
 from lanyinglog.format.routes import Routes
@@ -166,6 +167,7 @@ class FeedEncoder:
         self._eras = source.lineage
         tables = _tables_for(follow.level, has_messages=follow.messages)
         self._tables: list[_RowSender | _RuleSender] = [*map(_RowSender, tables)]
+        self._knows_deletions = follow.level >= DELETIONS_SINCE
         self._knows_rules = follow.level >= RULES_SINCE
         if self._knows_rules:
             self._tables.append(_RuleSender())
@@ -210,7 +212,11 @@ class FeedEncoder:
         self.through = source.last_seq
         if not self._has_messages:
             self.after = self.through
-        elif self._is_overtaken or now - self._current_at > CATCH_UP_S_MAX:
+        elif (
+            self._is_overtaken
+            or now - self._current_at > CATCH_UP_S_MAX
+            or (not self._knows_deletions and self.after < source.last_deletion_seq)
+        ):
             self.skip()
         has_changed = self._sent != (source.level, source.first_seq) or self._routes is not source.routes
         if self._owes_state or has_changed or self._ping_us is not None:

@@ -184,6 +184,7 @@ class FeedFollower:
         """
         if isinstance(message, FeedRuns | Push) and self.is_following:
             self.ring.append(message)
+            self._hide_deleted()
             return
         if isinstance(message, Error):
             raise message.exception()
@@ -225,6 +226,7 @@ class FeedFollower:
         self._commit_rows()
         if not is_same or state.after > self.last_seq:
             self.ring = Ring(state.after, self._ring_bytes_max)
+        self._hide_deleted()
         if not is_same:
             self.lineage = state.eras
         if routes != self.routes:
@@ -237,6 +239,9 @@ class FeedFollower:
             self.answered_at = min(now, state.echo_us / 1e6)
             self.contact_at = max(self.contact_at, self.answered_at - state.silent_us / 1e6)
         self._wall = wall, now
+
+    def _hide_deleted(self) -> None:
+        self.tables.purged = self.tables.purged.with_deleted(self.ring.deleted)
 
     def _commit_rows(self) -> None:
         if not (self._replaced or self._changes):

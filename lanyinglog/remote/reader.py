@@ -414,6 +414,10 @@ class RemoteReader:
         return self._log.tables.purge_changes
 
     @property
+    def last_deletion_seq(self) -> int:
+        return self._log.ring.last_deletion_seq
+
+    @property
     def group_table(self) -> Mapping[str, RemoteGroup]:
         return self._log.tables.groups
 

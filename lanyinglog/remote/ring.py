@@ -2,6 +2,9 @@
 
 Each frame of the feed is kept as it came, and takes the place of an entry in a `log.tail.Tail`, which indexes and reads
 them as on a node.
+
+A deletion follows its message in the log. So the ring learns from its own runs which of its messages are deleted, and
+needs no other seqs of the nodes' set (`machine.deletions`). Older messages come from a node, which leaves those out.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from bisect import bisect_right
 from lanyinglog.errors import BadBatch, ProtocolError
 from lanyinglog.format.batch import check_run
 from lanyinglog.log.tail import Tail
+from lanyinglog.machine.deleted_seqs import NONE_DELETED
 from lanyinglog.machine.state_machine import Applied
 from lanyinglog.remote.run_columns import RunColumns, RunsByTopic, in_columns
 from lanyinglog.store.types import Entry, EntryRecord
@@ -41,6 +45,8 @@ class Ring:
         self._bytes_max = bytes_max
         self._frames = _Frames()
         self._first, self._last = 1, 0
+        self.deleted = NONE_DELETED
+        self.last_deletion_seq = 0
         self.tail = Tail(journal=self._frames, last_seq=after, has_limits=False)
 
     def append(self, frame: FeedRuns | Push) -> None:
@@ -56,6 +62,7 @@ class Ring:
                 return
             frame = in_columns(frame.prev, frame.items)
         runs = RunColumns(frame)
+        deleted = runs.deleted_seqs()
         self._last += 1
         size = FRAME_OVERHEAD_BYTES + len(frame.columns) + RUN_OVERHEAD_BYTES * len(runs)
         self._frames[self._last] = Entry(self._last, 0, frame.columns, 0), runs, size
@@ -66,6 +73,10 @@ class Ring:
         record = EntryRecord(self._last, first_seq, frame.through - frame.prev, runs.timestamp(0), (), 0)
         self.tail.append(Applied(record, (), runs))
         self.tail.stored(self._last - 1)
+        if deleted:
+            oldest = self._frames[self._first][1].frame.prev + 1
+            self.deleted = self.deleted.without_before(oldest).with_seqs(seq for seq in deleted if seq >= oldest)
+            self.last_deletion_seq = frame.through
 
     def frame_after(self, seq: int) -> FeedRuns | None:
         """The frame that begins right after ``seq``, if it has one."""

@@ -19,9 +19,11 @@ from functools import cached_property
 from itertools import accumulate
 from typing import Any
 
-from lanyinglog.errors import ProtocolError
+from lanyinglog.errors import BadBatch, ProtocolError
 from lanyinglog.format.batch import RUN_HEADER_BYTES, encoded_topic
+from lanyinglog.format.deletions import targets_of_run
 from lanyinglog.format.results import Item
+from lanyinglog.format.topics import DELETED_PREFIX, is_deletion
 from lanyinglog.machine.state_part import RunLocation
 from lanyinglog.wire.feed import FeedRuns
 
@@ -60,6 +62,20 @@ class RunColumns(Sequence[RunLocation]):
 
     def topics(self) -> list[str]:
         return self._topics.split("\n")
+
+    def deleted_seqs(self) -> list[int]:
+        """The seqs that the deletions among the runs name. Raises `ProtocolError` if one is malformed."""
+        if DELETED_PREFIX not in self._topics:
+            return []
+        try:
+            return [
+                target.seq
+                for topic, _, _, count, start, stop in self
+                if is_deletion(topic)
+                for target in targets_of_run(topic, self.frame.columns, start, stop, count)
+            ]
+        except BadBatch as error:
+            raise ProtocolError(f"{self.frame.NAME} has a malformed deletion: {error.message}") from error
 
     def timestamp(self, position: int) -> int:
         return int(_TIMESTAMP.unpack_from(self.frame.columns, _TIMESTAMP.size * position)[0])

@@ -14,12 +14,14 @@ import anyio
 
 from lanyinglog.client.logs import Logs
 from lanyinglog.client.requests import calls
-from lanyinglog.errors import LanyingError, UnknownGroup
+from lanyinglog.errors import BadTopic, LanyingError, UnknownGroup
 from lanyinglog.format.delayed import split_delayed_id, with_log
 from lanyinglog.format.routes import MAIN, AmbiguousLog, Routes, in_words
-from lanyinglog.format.topics import check_filter
+from lanyinglog.format.topics import check_filter, escaped_spellings, lacks_escapes
 from lanyinglog.wire.operations import InLog, Operation, operation
+from lanyinglog.wire.requests import FILTERS_MAX
 
+DOTTED_NAME_SEARCH_MS = 200
 Select = Callable[[calls.Rows, calls.Rows], bool]
 T = TypeVar("T")
 
@@ -44,6 +46,8 @@ async def ask(
     async def in_log_of_group(routes: Routes) -> dict[str, Any]:
         return await ask_in(await find_group(logs, routes, arguments["group"], timeout=timeout))
 
+    if verb == "topic_purge":
+        await _check_escapes(logs, log, check_filter(arguments["filter"]), timeout)
     match row.logs:
         case InLog.MAIN:
             return await ask_in(MAIN)
@@ -89,6 +93,33 @@ async def _list(
 
     rows = list(heapq.merge(*(page["rows"] for page in pages), key=key))
     return {"rows": rows, "more": any(page["more"] for page in pages)}
+
+
+async def _check_escapes(logs: Logs, log: str | None, filter: str, timeout: float) -> None:
+    """Raises `BadTopic` if ``filter`` matches no message, although it would with the escapes of a name. Such a purge
+    would seem to erase a person, and erase nothing.
+
+    The client asks, because the escaped name may belong to another log.
+    """
+    spellings = escaped_spellings(filter)[:FILTERS_MAX]
+    # A filter with an early wildcard may take a search of the whole index. Only a likely mistake is worth that.
+    within_ms = None if lacks_escapes(filter) else DOTTED_NAME_SEARCH_MS
+
+    async def search(routes: Routes, filters: Sequence[str]) -> list[dict[str, Any]]:
+        arguments = {"filters": list(filters), "within_ms": within_ms}
+        ask_in = partial(_ask_in, logs, operation("filter_match"), arguments, timeout, None)
+        return await in_each(routes.logs_of(filters) if log is None else [log], ask_in)
+
+    async def find_meant(routes: Routes) -> str | None:
+        if any(found["filter"] or not found["complete"] for found in await search(routes, [filter])):
+            return None
+        return next((found["filter"] for found in await search(routes, spellings) if found["filter"]), None)
+
+    meant = await logs.routed(find_meant, timeout=timeout, is_read=True) if spellings else None
+    if meant is not None:
+        error = BadTopic(f"no topic matches {filter}, so nothing was purged, but some match {meant}")
+        error.advice = "the names of users and rooms are escaped in topics: use that spelling"
+        raise error
 
 
 async def _in_logs_of(

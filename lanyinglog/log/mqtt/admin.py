@@ -1,20 +1,15 @@
-"""The operations (`wire.operations`) on MQTT sessions and retained messages. Only the leader answers."""
+"""The operations (`wire.operations`) on MQTT sessions. Only the leader answers."""
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable, Sequence
 from itertools import islice, takewhile
 from typing import Any
 
 import trio
 
-from lanyinglog.errors import BadRequest, Busy, Conflict
-from lanyinglog.format.batch import encode_batch, encode_in_parts, parse_batch
-from lanyinglog.format.conditions import Condition, encode_conditions
-from lanyinglog.format.mqtt_sessions import RETAINED_TABLE, StoredSession
-from lanyinglog.format.tables import DELETES_WHEN_FULL_MAX, KeySet, Row, table_topic
-from lanyinglog.format.topics import check_filter, key_prefixes, matcher
+from lanyinglog.errors import BadRequest
+from lanyinglog.format.mqtt_sessions import StoredSession
 from lanyinglog.log.service import LogService
 from lanyinglog.machine.commands import KIND_MQTT_DUTY
 from lanyinglog.machine.mqtt.commands import encode_duty
@@ -27,7 +22,6 @@ FILTERS_LISTED_MAX = 256
 """Of one session, so that its row fits into a reply."""
 OWNERS_NAMED_MAX = 5
 FLUSH_S_MAX = 1.0
-RETRY_S = 0.05
 
 
 class MqttAdmin:
@@ -103,34 +97,6 @@ class MqttAdmin:
         with trio.move_on_after(FLUSH_S_MAX) as limit:
             await self._service.mqtt.wait_forwarded(id)
         return {"flushed": not limit.cancelled_caught}
-
-    async def retained_purge(self, filter: str, number: int, of_log: str, through: int | None = None) -> dict[str, Any]:
-        """Deletes the retained messages of those topics of the log ``of_log`` that match ``filter``. A row stays if its
-        seq is after ``through``, which is by default the newest. ``number`` ties its audit record to that of the purge.
-        """
-        reader, matches = self._service.reader, matcher([check_filter(filter)], own=True)
-        keys = KeySet.of(prefix.encode() for prefix in key_prefixes([filter]))
-        if through is None:
-            through = await self._service.proposer.newest_seq()
-        after: str | None = ""
-        while after is not None and reader.tables.may_have_rows(RETAINED_TABLE):
-            page = await reader.tables.scan(RETAINED_TABLE, keys, after=after.encode(), limit=DELETES_WHEN_FULL_MAX)
-            matching = [row for row in page.rows if row.seq <= through and matches(row.key)]
-            try:
-                await self._delete_retained([row for row in matching if reader.routes.log_of(row.key) == of_log])
-                after = page.after
-            except (Busy, Conflict):  # a full disk takes one batch of deletes at a time
-                await trio.sleep(RETRY_S)
-        return {}
-
-    async def _delete_retained(self, rows: Sequence[Row]) -> None:
-        """Deletes ``rows``. Raises `Conflict` if a newer message has replaced one of them."""
-        if not rows:
-            return
-        run = encode_in_parts(table_topic(RETAINED_TABLE), [b""] * len(rows), [row.key.encode() for row in rows])
-        unchanged = encode_conditions([Condition(RETAINED_TABLE, row.key, row.seq) for row in rows])
-        batch = parse_batch(encode_batch(secrets.token_bytes(16), 1, [run], conditions=unchanged))
-        await self._service.proposer.submit(batch, received=trio.current_time()).wait()
 
     def _find(self, client_id: str, owner: str | None) -> StoredSession:
         sessions = self._service.mqtt.sessions

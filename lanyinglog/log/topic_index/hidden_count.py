@@ -1,10 +1,10 @@
-"""Counts the seqs of a log whose messages are purged or have expired, whether or not they are erased yet.
+"""Counts the seqs of a log whose messages are purged, expired or deleted, whether or not they are erased yet.
 
 Those are the seqs that have no readable message. So it keeps two counts for each segment of the index: of its messages,
 and of the hidden ones among them.
 
 A purge or a change of the rules' filters is rare, and makes it count the hidden ones of all segments again. A watermark
-moves each minute, so for that it reads only what the watermark has passed.
+moves each minute, so for that it reads only what the watermark has passed. A deletion makes it count one segment.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from lanyinglog.log.topic_index.index import gaps_between
 from lanyinglog.log.topic_index.listing import LogView, Seqs, indexed
 from lanyinglog.log.topic_index.segment import PAGE_ITEMS, IndexSegment, SegmentHead
 from lanyinglog.log.topic_index.time_slices import Steps
+from lanyinglog.machine.deleted_seqs import NONE_DELETED, DeletedSeqs
 from lanyinglog.machine.purge import Purged
 
 ENTRY_COST = 16
@@ -33,6 +34,8 @@ class _SegmentCount(NamedTuple):
     """Those of the segment, which has fewer after it was cleaned."""
     first_seq: int
     purged: Purged
+    deleted: int
+    """How many seqs of the segment were deleted."""
 
 
 class HiddenCount:
@@ -62,18 +65,21 @@ class HiddenCount:
         head = segment.head
         first_seq = max(view.first_seq, head.first_seq)
         before = self._counted.get(head)
+        deleted = view.purged.deleted.count_within(first_seq, head.last_seq + 1)
         messages = None
         if before is not None and (before.first_seq, before.postings) == (first_seq, segment.postings):
             total = before.total
-            if has_same_filters(before.purged, view.purged):
+            if before.deleted == deleted and has_same_filters(before.purged, view.purged):
                 messages = yield from _count_again(view, before, head.last_seq)
         elif first_seq > view.store.base().last_seq:  # nothing of it is compacted, so it has every seq
             total = head.last_seq + 1 - first_seq
         else:
             total = yield from _count_indexed(segment, lambda topic: range(first_seq, head.last_seq + 1), [""])
-        if messages is None:
+        if messages is None and deleted:  # a deleted message may be of any topic, and may be purged too
+            messages = total - (yield from _count_indexed(segment, view.visible, [""], view.purged.deleted))
+        elif messages is None:
             messages = yield from _count_indexed(segment, view.hidden, hidden_prefixes(view.purged, head.first_seq))
-        self._counted[head] = _SegmentCount(messages, total, segment.postings, first_seq, view.purged)
+        self._counted[head] = _SegmentCount(messages, total, segment.postings, first_seq, view.purged.of_runs, deleted)
         return total - messages
 
 
@@ -105,7 +111,7 @@ def _count_again(view: LogView, before: _SegmentCount, last_seq: int) -> Steps[i
                 return None
             for topic, seq, _, count, _, _ in runs:
                 if seq in seqs and view.purged.hides(topic, seq) and not before.purged.hides(topic, seq):
-                    messages += count
+                    messages += count - view.purged.deleted.count_within(seq, seq + count)
             yield work
     return messages
 
@@ -115,10 +121,12 @@ def _union(ranges: Sequence[range], first: int, last: int) -> list[range]:
     return list(gaps_between(gaps_between(ranges, first, last), first, last))
 
 
-def _count_indexed(segment: IndexSegment, seqs: Seqs, prefixes: Sequence[str]) -> Steps[int]:
+def _count_indexed(
+    segment: IndexSegment, seqs: Seqs, prefixes: Sequence[str], deleted: DeletedSeqs = NONE_DELETED
+) -> Steps[int]:
     messages = 0
     for prefix in prefixes:
-        for subtotals, _ in indexed(segment, seqs, prefix):
+        for subtotals, _ in indexed(segment, seqs, prefix, deleted=deleted):
             messages += sum(count for _, count, _, _, _ in subtotals)
             yield PAGE_ITEMS
     return messages

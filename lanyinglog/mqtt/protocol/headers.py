@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from lanyinglog.format.mqtt_sessions import EXPIRY_HEADER
+from lanyinglog.format.mqtt_sessions import EXPIRY_HEADER, RETAIN_HEADER
 from lanyinglog.format.topics import TOPIC_BYTES_MAX
 from lanyinglog.mqtt.protocol.fields import PROPERTIES_MAX, STRING_BYTES_MAX, escape_disallowed, is_encodable, is_string
 from lanyinglog.mqtt.protocol.names import log_topic, mqtt_topic
@@ -24,7 +24,7 @@ RESPONSE_TOPIC = "response-topic"
 CORRELATION_DATA = "correlation-data"
 QOS = "mqtt-qos"
 """Absent means 2, so that the subscription decides for messages of other protocols."""
-RETAIN = "mqtt-retain"
+RETAIN = RETAIN_HEADER
 TEXT = "mqtt-text"
 EXPIRY = EXPIRY_HEADER
 FROM = "mqtt-from"

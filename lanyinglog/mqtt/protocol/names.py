@@ -17,7 +17,7 @@ from lanyinglog.errors import BadRequest
 from lanyinglog.format.groups import GROUP_BYTES_MAX, check_group
 from lanyinglog.format.mqtt_sessions import SHARED_DIGEST_CHARS, shared_digest
 from lanyinglog.format.routes import MAIN, Routes
-from lanyinglog.format.topics import RESERVED, TOPIC_BYTES_MAX, escapes_note, is_reply
+from lanyinglog.format.topics import RESERVED, TOPIC_BYTES_MAX, escapes_note, is_deletion, is_reply, subject_of
 from lanyinglog.mqtt.protocol.fields import DISALLOWED, escape_disallowed
 from lanyinglog.mqtt.protocol.packets import PacketError, ReasonCode
 
@@ -189,6 +189,8 @@ def shared_logs(patterns: Sequence[str], routes: Routes) -> tuple[str, ...]:
 
 def is_hidden(topic: str, pattern: str) -> bool:
     """Whether MQTT hides ``topic`` from the log's filter ``pattern``, which matches it (4.7.2)."""
+    if is_deletion(topic):
+        return not is_deletion(pattern) or is_hidden(subject_of(topic), subject_of(pattern))
     if is_reply(topic):
         return pattern[0] in "*>"
     return topic[0] == "$" and (

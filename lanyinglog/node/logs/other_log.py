@@ -119,7 +119,8 @@ class _OtherLog:
         async with open_log(config, setup) as server:
             await server.serve_clients(await self._follow_keys(server.nursery, server.tls))
             refused = dict.fromkeys((*_OF_MAIN, *_OF_LOGINS), self._refuse)
-            server.context.operations = {**server.context.operations, **refused, "retained_purge": self._purge_retained}
+            passed_on = {verb: partial(self._pass_to_main, verb) for verb in ("retained_purge", "mqtt_copies_delete")}
+            server.context.operations = {**server.context.operations, **refused, **passed_on}
             server.nursery.start_soon(self._answer_supervisor, server)
             server.nursery.start_soon(self._hand_over, server.driver, server.service.admin)
             await server.wait_for_stop()
@@ -159,11 +160,11 @@ class _OtherLog:
     async def _refuse(self, **arguments: object) -> dict[str, Any]:
         raise BadRequest(f"keys, tables and MQTT sessions are in the log main, not in {self._name}")
 
-    async def _purge_retained(self, **arguments: object) -> dict[str, Any]:
-        """Passes the operation ``retained_purge`` to ``main``, which has the retained messages of all logs."""
+    async def _pass_to_main(self, verb: str, /, **arguments: object) -> dict[str, Any]:
+        """Passes the operation ``verb`` to ``main``, which has the retained messages of all logs."""
         assert self._main is not None
         try:
-            return await self._main.proposer.operation("retained_purge", **arguments)
+            return await self._main.proposer.operation(verb, **arguments)
         except BadRequest:
             raise
         except LanyingError as error:  # its hint would send the client to main

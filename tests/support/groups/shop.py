@@ -13,6 +13,7 @@ from lanyinglog.format.owners import BACKEND
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.groups.admin import GroupAdmin
 from lanyinglog.groups.coordinator import GroupCoordinator
+from lanyinglog.groups.copies.sweeper import Sweeper
 from lanyinglog.groups.letter_admin import LetterAdmin
 from lanyinglog.groups.purge_admin import PurgeAdmin
 from lanyinglog.groups.rejection_admin import RejectionAdmin
@@ -75,6 +76,9 @@ class Shop:
         self.admin = GroupAdmin(node.service, coordinator)
         self.coordinator = coordinator
         self.rejections = RejectionAdmin(node.service, coordinator)
+        self.letters = LetterAdmin(node.service, coordinator)
+        self.sweeper = Sweeper(node.service, coordinator, self.letters, None)
+        self.purge_admin = PurgeAdmin(node.service, coordinator, self.letters, self.sweeper, self._purge_retained)
         self._number = 0
         self._workers = itertools.count()
 
@@ -83,12 +87,11 @@ class Shop:
         await worker.join(f"w{next(self._workers)}")
         return worker
 
-    async def purge(self, pattern):
-        async def purge_retained(**_):
-            return {}
+    async def _purge_retained(self, **arguments):
+        return await self.purge_admin.retained_purge(**arguments)
 
-        letters = LetterAdmin(self.service, self.coordinator)
-        await PurgeAdmin(self.service, self.coordinator, letters, purge_retained).topic_purge(pattern, 7)
+    async def purge(self, pattern):
+        await self.purge_admin.topic_purge(pattern, 7)
 
     @property
     def group(self):
@@ -133,6 +136,7 @@ async def open_shop(*, limit=LIMIT, creator=BACKEND, **options):
         cluster.nursery.start_soon(cluster.leader.service.watermarks.run)
         term = await coordinator.term()
         shop = Shop(cluster.leader, coordinator)
+        cluster.nursery.start_soon(shop.sweeper.run)
         options = {"filters": ["orders.>"], **options}
         await term.find("billing", options, 0, creator=creator)
         await shop.service.admin.log_set(messages=limit)
