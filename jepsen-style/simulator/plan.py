@@ -183,6 +183,11 @@ class Plan:
     """Whether the run ends with `final_checks.elections` and `final_checks.bad_disks`."""
 
     @property
+    def deletions(self) -> bool:
+        """Whether a client deletes single messages. Half of the runs with purges have one."""
+        return self.purges and not self.logs and random.Random(f"{self.seed} deletions").random() < 0.5
+
+    @property
     def compacts(self) -> bool:
         """Whether messages are hidden, so that nodes compact their entries."""
         return self.purges or self.rules
@@ -213,6 +218,7 @@ class Plan:
         where += ", with tokens" if self.tokens else ""
         where += ", with index faults" if self.index_faults else ""
         where += ", with purges" if self.purges else ""
+        where += " and deletions" if self.deletions else ""
         where += ", with tables" if self.tables else ""
         where += ", with an operator's mistake" if self.operator else ""
         where += ", with MQTT" if self.mqtt else ""

@@ -49,6 +49,7 @@ from simulator.final_checks.zone_failover import ZoneFailover
 from simulator.history import Violation
 from simulator.nemesis.backup_restore import BackupRestore
 from simulator.nemesis.compaction import CompactionFaults, compaction_limits
+from simulator.nemesis.deletions import Deleter
 from simulator.nemesis.edge_faults import EdgeFaults
 from simulator.nemesis.faults import Nemesis
 from simulator.nemesis.index_faults import IndexFaults
@@ -151,6 +152,7 @@ class World:
         if self.env.plan.edges:
             self._edge_faults.begin()
         CompactionFaults(self.cluster).begin()
+        Deleter(self.cluster).begin()
 
     def finish(self) -> None:
         """Heals all faults, and runs the final checks."""
@@ -273,6 +275,7 @@ _KINDS = {
     "tokens": "with tokens",
     "index_faults": "with index faults",
     "purges": "with purges",
+    "deletions": "with deletions",
     "tables": "with tables",
     "mqtt": "with MQTT",
     "edges": "with edges",

@@ -65,7 +65,7 @@ GOOD: dict[str, tuple[str, dict[str, Any]]] = {
 }
 BAD: dict[str, tuple[str, dict[str, Any], str]] = {
     "another argument": ("log_set", {"age": 5}, "log_set takes age_s, bytes, messages, but not 'age'"),
-    "an argument where there is none": ("log_info", {"x": 1}, "takes no arguments, but not 'x'"),
+    "an argument where there is none": ("log_compact", {"x": 1}, "takes no arguments, but not 'x'"),
     "a missing one": ("member_add", {"node": "n4"}, "peer must be a text of at most 255 bytes, not None"),
     "too little": ("log_set", {"bytes": 5}, "bytes must be 1048576 to "),
     "a flag for a number": ("log_set", {"messages": True}, "messages must be 1 to "),

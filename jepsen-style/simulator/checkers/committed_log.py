@@ -17,7 +17,7 @@ from lanyinglog.format.batch import Message, decode_run
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.results import Stored
-from lanyinglog.format.topics import matcher
+from lanyinglog.format.topics import DELETED_PREFIX, is_deletion, matcher, subject_of
 from lanyinglog.machine.commands import KIND_PURGE, NO_OP, parse_entry
 from lanyinglog.machine.purge import Purge
 from lanyinglog.machine.state_machine import Applied
@@ -29,7 +29,7 @@ from simulator.environment import Environment
 from simulator.history import Violation
 
 IDENTITY_HEADER = "id"
-_CHECKED_ELSEWHERE = (DEAD, "mqtt.", "$table.mqtt.", "$table.lanyinglog.", "$table.stock")
+_CHECKED_ELSEWHERE = (DEAD, "mqtt.", "$table.mqtt.", "$table.lanyinglog.", "$table.stock", DELETED_PREFIX)
 """The topics whose messages repeat the payloads of others."""
 CLUSTER = "sim"
 """The name of a cluster begins with this. The number of its log follows."""
@@ -106,6 +106,8 @@ class CommittedLog:
         self._trims: list[tuple[int, int]] = []  # entry index, and the first seq after it
         self.expired_by: dict[int, int] = {}
         """For each seq that a rule has expired, the index of that entry (`checkers.rules`)."""
+        self.deleted_by: dict[int, int] = {}
+        """For each seq that is deleted, the index of the first entry that did so."""
         self._state_checksums = StateChecksumAudit()
         self.acknowledged = 0
         self.abandoned_logs: list[list[Message]] = []
@@ -161,6 +163,8 @@ class CommittedLog:
                 self._check_next(index, message)
                 for observer in self.observers:
                     observer.stored(message)
+                if is_deletion(message.topic):
+                    self._note_deletion(index, message)
                 if message.topic.startswith(_CHECKED_ELSEWHERE) or not identity_of(message):
                     self.messages.append(message)
                     self._index_of.append(index)
@@ -183,6 +187,19 @@ class CommittedLog:
         if expected:
             self._raise_torn(index, expected[0][0])
 
+    def _note_deletion(self, index: int, deletion: Message) -> None:
+        """A deletion may name another topic than its message has only if that message is gone."""
+        target = self.messages[int(deletion.payload) - 1]
+        is_gone = target.seq < self.oldest_required_seq or self.is_purged(target.topic, target.seq)
+        if subject_of(deletion.topic) != target.topic and not is_gone:
+            detail = f"message {target.seq} of {target.topic} is deleted by a message to {deletion.topic}"
+            raise Violation("a deletion names its topic", detail, ("entry", index))
+        self.deleted_by.setdefault(target.seq, index)
+        self._env.count("deletion")
+
+    def is_deleted(self, seq: int, *, applied: int = SEQ_MAX) -> bool:
+        return seq in self.deleted_by and self.deleted_by[seq] <= applied
+
     def _note_purges(self, index: int, entry: Entry, applied: Applied) -> None:
         if self._env.plan.purges:
             for (kind, body, _), result in zip(parse_entry(entry.command).commands, applied.results, strict=True):
@@ -190,11 +207,15 @@ class CommittedLog:
                     self._purges.append((index, Purge.decode(body).filter, result.first_seq - 1))
 
     def is_purged(self, topic: str, seq: int, *, applied: int = SEQ_MAX) -> bool:
-        """Whether a purge or a rule in the entries up to ``applied`` hides message ``seq``, which is of ``topic``."""
+        """Whether the entries up to ``applied`` hide message ``seq``, which is of ``topic``."""
+        return self.is_deleted(seq, applied=applied) or self.is_run_hidden(topic, seq, applied=applied)
+
+    def is_run_hidden(self, topic: str, seq: int, *, applied: int = SEQ_MAX) -> bool:
+        """Whether a purge or a rule in the entries up to ``applied`` hides the run of ``topic`` with ``seq``."""
         if seq in self.expired_by and self.expired_by[seq] <= applied:
             return True
         return any(
-            seq <= last_seq and index <= applied and matcher((pattern,))(topic)
+            seq <= last_seq and index <= applied and matcher((pattern,))(subject_of(topic))
             for index, pattern, last_seq in self._purges
         )
 
@@ -275,6 +296,7 @@ class CommittedLog:
         self.first_seq, self._oldest_restored = first_seq, oldest_seq
         self._purges = [purge for purge in self._purges if purge[0] <= len(self.entries)]
         self._trims = [trim for trim in self._trims if trim[0] <= len(self.entries)]
+        self.deleted_by = {seq: index for seq, index in self.deleted_by.items() if index <= len(self.entries)}
         self._newest.clear()
         for batch in self.batches():
             batch.first_seq = batch.timestamp = 0
@@ -379,7 +401,11 @@ class CommittedLog:
 
 
 def identity_of(message: Message) -> bytes:
-    """A delete has no payload, so a producer puts one into a header. Empty for a delete by the product's client."""
+    """A delete has no payload, so a producer puts one into a header. Empty for a delete by the product's client,
+    and for the deletion of a message.
+    """
+    if is_deletion(message.topic):
+        return b""
     return message.payload or message.headers.get(IDENTITY_HEADER, "").encode()
 
 

@@ -39,6 +39,8 @@ class EdgeRecord:
     applied: int = 0
     reached: list[tuple[float, int]] = field(default_factory=lambda: [(0.0, 0)])
     """When it has first had which entry."""
+    messages_reached: dict[int, int] = field(default_factory=dict)
+    """For each of those entries, the one up to which it had all messages at that time."""
 
     def reached_by(self, time: float) -> int:
         return next((entry for at, entry in reversed(self.reached) if at <= time), 0)
@@ -58,6 +60,7 @@ class EdgeChecker:
         """The edge has the rows of entry ``applied``, and the messages up to ``last_seq``, of the log ``history``."""
         if history != edge.history:
             edge.history, edge.applied, edge.reached = history, 0, [(0.0, 0)]
+            edge.messages_reached = {}
         if applied < edge.applied:
             detail = f"{edge.name} has the rows of entry {applied}, after those of entry {edge.applied}"
             raise Violation("an edge never goes back", detail, ("node", edge.name))
@@ -70,6 +73,13 @@ class EdgeChecker:
         entry = max(applied, self._log.index_of(last_seq) if last_seq else 0)
         if entry > edge.reached[-1][1]:
             edge.reached.append((self._env.scheduler.now, entry))
+            edge.messages_reached[entry] = self._last_whole_entry(last_seq)
+
+    def _last_whole_entry(self, last_seq: int) -> int:
+        """An entry up to which no message is after ``last_seq``."""
+        if last_seq == len(self._log.messages):
+            return len(self._log.entries)
+        return self._log.index_of(last_seq + 1) - 1
 
     def check_welcome(self, edge: EdgeRecord, token: str | None, greeted_at: int) -> None:
         """``greeted_at`` is the entry that the edge had reached when the hello arrived."""
@@ -85,9 +95,11 @@ class EdgeChecker:
             self._check_token(edge, token, edge.reached_by(then), "still serves")
         if edge.history != self._log.history:
             return
-        for item in push.items:
-            message = self._log.messages[item.first_seq - 1]
-            if self._log.is_purged(message.topic, message.seq, applied=subscribed_at):
+        for seq in (seq for item in push.items for seq in range(item.first_seq, item.first_seq + item.count)):
+            message = self._log.messages[seq - 1]
+            # Rows run ahead of messages, and an edge learns of a deletion by its message.
+            is_deleted = self._log.is_deleted(seq, applied=edge.messages_reached.get(subscribed_at, 0))
+            if is_deleted or self._log.is_run_hidden(message.topic, seq, applied=subscribed_at):
                 detail = f"{edge.name} sends seq {message.seq}, which was purged by its entry {subscribed_at}"
                 raise Violation("purges hold at edges", detail, ("node", edge.name))
 

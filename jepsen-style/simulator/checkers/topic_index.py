@@ -12,9 +12,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from lanyinglog.errors import CorruptEntry
+from lanyinglog.format.batch import Message, decode_run, encode_in_parts
+from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.results import TopicStat
 from lanyinglog.format.topics import matcher
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder, is_dense
@@ -57,22 +60,44 @@ class Run(NamedTuple):
         return self.first_seq + self.messages - 1
 
 
+def _alone(message: Message) -> Run:
+    encoded = encode_in_parts(message.topic, [message.payload], [message.key], [message.headers])
+    return Run(message.seq, message.timestamp, 1, b"".join(encoded))
+
+
+def _have_same_messages(found: Sequence[Run], expected: Sequence[Run], seqs: range) -> bool:
+    """Whether both have the same messages among ``seqs``, however a deletion has cut their runs."""
+
+    def messages(runs: Sequence[Run]) -> list[Message]:
+        decoded = (decode_run(run.encoded, first_seq=run.first_seq, timestamp=run.timestamp) for run in runs)
+        return [message for run in decoded for message in run if message.seq in seqs]
+
+    return found == expected or messages(found) == messages(expected)
+
+
 class Scan:
     """The runs from ``first_seq`` on of the committed log up to entry ``applied``."""
 
     def __init__(self, committed_log: CommittedLog, *, first_seq: int, applied: int) -> None:
         self.visible: list[tuple[str, Run]] = []
         self.purged_messages = 0
+        self._with_cut_runs: set[str] = set()
         is_retained = first_seq <= len(committed_log.messages)
         first_index = committed_log.index_of(first_seq) if is_retained else applied + 1
         for entry in committed_log.entries[first_index - 1 : applied]:
             for topic, seq, timestamp, count, start, stop in entry.applied.runs:
                 if seq < first_seq:  # a trim among blocks may leave the hidden rest of an entry
                     continue
-                if committed_log.is_purged(topic, seq, applied=applied):
+                if committed_log.is_run_hidden(topic, seq, applied=applied):
                     self.purged_messages += count
-                else:
-                    self.visible.append((topic, Run(seq, timestamp, count, entry.command[start:stop])))
+                    continue
+                runs = [Run(seq, timestamp, count, entry.command[start:stop])]
+                if any(committed_log.is_deleted(one, applied=applied) for one in range(seq, seq + count)):
+                    self._with_cut_runs.add(topic)
+                    messages = committed_log.messages[seq - 1 : seq - 1 + count]
+                    runs = [_alone(one) for one in messages if not committed_log.is_deleted(one.seq, applied=applied)]
+                self.purged_messages += count - sum(run.messages for run in runs)
+                self.visible += [(topic, run) for run in runs]
         self.topics = sorted({topic for topic, _ in self.visible})
 
     def runs(self, filters: Sequence[str], *, after: int, through: int) -> list[Run]:
@@ -86,6 +111,10 @@ class Scan:
         seqs = [seq for run in runs for seq in range(run.first_seq, run.last_seq + 1)]
         return seqs[-messages] if len(seqs) >= messages else None
 
+    def comparable(self, stats: Sequence[TopicStat]) -> list[TopicStat]:
+        """``stats`` without the sizes of the topics that have deleted messages, which are estimates."""
+        return [replace(stat, bytes=0) if stat.topic in self._with_cut_runs else stat for stat in stats]
+
     def listing(self, filters: Sequence[str] | None, *, after: str) -> list[TopicStat]:
         """The matching topics after the name ``after``, with their totals."""
         by_topic: dict[str, list[Run]] = {}
@@ -96,7 +125,7 @@ class Scan:
             TopicStat(
                 topic,
                 sum(run.messages for run in runs),
-                sum(len(run.encoded) for run in runs),
+                0 if topic in self._with_cut_runs else sum(len(run.encoded) for run in runs),
                 runs[-1].last_seq,
                 runs[-1].timestamp + runs[-1].messages - 1,
             )
@@ -122,7 +151,8 @@ async def check_reader(node: IndexedNode, reader: LogReader, committed_log: Comm
     applied, first_seq = applier.machine.applied, reader.first_seq
     scan = Scan(committed_log, first_seq=first_seq, applied=applied)
     filters, messages = _choose_filters(scan, rng), rng.choice((1, 4, 20))
-    found = await reader.seq_of_last(filters, messages), await reader.catalog.page(filters=filters, count=1_000)
+    start = await reader.seq_of_last(filters, messages)
+    found = start, scan.comparable(await reader.catalog.page(filters=filters, count=1_000))
     counts = await reader.catalog.counts()
     if applier is not node.core.applier or (applied, first_seq) != (applier.machine.applied, reader.first_seq):
         return False
@@ -201,7 +231,7 @@ class _Audit:
             found += [Run(one.first_seq, one.timestamp, one.count, bytes(one.run)) for one in page.page().items]
             through = page.through
         expected = self._scan.runs(filters, after=after, through=through)
-        if found != expected:
+        if not _have_same_messages(found, expected, range(after + 1, SEQ_MAX)):
             differing = sorted({run.first_seq for run in set(found) ^ set(expected)}) or "the order"
             what = f"a read of {filters} after seq {after} from {type(source).__name__}"
             raise _violation(self._node, f"{what} differs from a scan in {differing}")
@@ -233,6 +263,8 @@ class _Audit:
         expected = [run for run in runs if run.last_seq > page.end]
         has_more = any(run.first_seq <= page.end for run in runs)
         what = f"the page of {filters} up to seq {last} in {type(source).__name__}"
+        if _have_same_messages(found, expected, range(page.end + 1, last + 1)):
+            found = expected
         _compare(self._node, what, (found, page.has_more), (expected, has_more))
 
     def _check_time(self) -> None:
@@ -252,7 +284,7 @@ class _Audit:
             view = log_view(self._applier, node.store, node.index)
             found = _finish(list_topics(view, after=after, filters=filters, count=count))
         what = f"the listing of {filters} after {after!r}"
-        _compare(self._node, what, found[0], self._scan.listing(filters, after=after)[:count])
+        _compare(self._node, what, self._scan.comparable(found[0]), self._scan.listing(filters, after=after)[:count])
 
     def _check_counts(self) -> None:
         node = self._node

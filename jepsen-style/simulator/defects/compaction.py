@@ -6,13 +6,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from lanyinglog.format.decoded_run import DecodedRun
+from lanyinglog.log import cut_runs, trimmer
 from lanyinglog.log.cleaner import Cleaner
+from lanyinglog.log.conditions.deletion_check import DeletionCheck
 from lanyinglog.log.trimmer import Trimmer
-from lanyinglog.machine.compaction import RetentionState
 from lanyinglog.machine.purge import Purged
 from lanyinglog.machine.state_machine import StateMachine
 from lanyinglog.raft import snapshots
 from lanyinglog.raft.block_copies import splice_of
+from lanyinglog.store.blocks import KeptRun
 from simulator.defects import Change, defect
 
 
@@ -21,10 +24,22 @@ from simulator.defects import Change, defect
     caught_by=["blocks keep messages", "index equals scan"],
 )
 def compaction_loses_kept_messages() -> Sequence[Change]:
-    def keeps(self: RetentionState, topic: str, last_seq: int) -> bool:
-        return last_seq >= self.first_seq and last_seq > max([self.purged.rules.highest, *self.purged.filters.values()])
+    def cleaned_run(run: KeptRun, purged: Purged) -> KeptRun | None:
+        if run.last_seq <= max([purged.rules.highest, *purged.filters.values()]):
+            return None
+        return cut_runs.cleaned_run(run, purged)
 
-    return [(RetentionState, "keeps", keeps)]
+    return [(trimmer, "cleaned_run", cleaned_run)]
+
+
+@defect("the leader does not check the topic of a deleted message", caught_by=["a deletion names its topic"])
+def deletions_are_not_checked() -> Sequence[Change]:
+    return [(DeletionCheck, "next_page", lambda self: None)]
+
+
+@defect("a block keeps a run whole unless all its messages are deleted", caught_by=["hidden messages are erased"])
+def deleted_messages_are_not_blanked() -> Sequence[Change]:
+    return [(DecodedRun, "is_blank", lambda self, index: True)]
 
 
 @defect("the cleaner overlooks purged messages in blocks", caught_by=["hidden messages are erased"])

@@ -8,6 +8,7 @@ from lanyinglog.errors import LanyingError, Outcome
 from lanyinglog.format.results import Stored
 from lanyinglog.machine.audit import AuditTrail
 from lanyinglog.machine.delayed import DelayedBatches
+from lanyinglog.machine.deletions import Deletions
 from lanyinglog.machine.feature_level import FeatureLevel
 from lanyinglog.machine.groups import Groups, _key
 from lanyinglog.machine.legacy_topic_table import TopicTable
@@ -99,6 +100,10 @@ def fingerprint(machine: StateMachine) -> bytes:
         elif isinstance(part, Purges):
             part._changes = {one.encode(): b"%d" % seq for one, seq in part.purged.filters.items()}
             part._changes = {b"": repr(part.numbers).encode(), **(part._changes if not machine.topics else {})}
+        elif isinstance(part, Deletions):
+            part._stored = part.seqs
+            positions = part.last_seq, part.swept_seq, part.swept_at, part.last_purge
+            part._changes = {b"": repr((list(part.seqs), positions, part.unswept_purges)).encode()}
         elif isinstance(part, Receipts):
             part._changed = {b"", *part._receipts}
         elif isinstance(part, TopicTable):

@@ -21,6 +21,7 @@ from simulator.cluster.node import Node
 from simulator.final_checks.liveness import LivenessChecker
 from simulator.nemesis.admin_operations import AdminClient
 from simulator.nemesis.compaction import request_compaction
+from simulator.nemesis.deletions import record_sweep
 
 COMPACTED_WITHIN = 200
 """Election timeouts. The steps are tiny, and the topic index takes only a few in each timeout."""
@@ -36,6 +37,8 @@ def compact_and_check(cluster: Cluster, liveness: LivenessChecker) -> None:
         return
     liveness.within("all blocks are repaired", lambda: all(map(_has_intact_blocks, nodes)), timeouts=COMPACTED_WITHIN)
     hidden_by = _commit(cluster, liveness, lambda core, now: core.command(KIND_COMPACT, Compact(1).encode(), now))
+    if cluster.env.plan.deletions:
+        _commit(cluster, liveness, record_sweep)
     request = _commit(cluster, liveness, request_compaction)
 
     def is_done(node: Node) -> bool:

@@ -10,7 +10,7 @@ from lanyinglog.limits import RETENTION_BOUNDS
 from lanyinglog.log import cleaner, compaction_plan, indexer, pace
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.core import LogCore
-from lanyinglog.machine import retention
+from lanyinglog.machine import deleted_seqs, retention
 from lanyinglog.machine.commands import KIND_COMPACT
 from lanyinglog.store import blocks, layout
 from simulator.cluster.cluster import Cluster
@@ -34,6 +34,7 @@ def compaction_limits(plan: Plan) -> list[tuple[Any, str, Any]]:
         (cleaner, "PURGE_SCAN_S", scale * choose((0, 2, 1_000))),
         (cleaner, "STEP_BLOCKS_MAX", choose((1, 3))),
         (cleaner, "DROPPED_BLOCKS_MAX", choose((1, 3))),
+        (deleted_seqs, "LEAF_SEQS_MAX", 4),
         (blocks, "PAGE_BYTES", choose((128, 256, 1_024))),
         (blocks, "BODY_BYTES_MAX", choose((150, 600, 4_096))),
         (indexer, "CLEAN_S", scale * 2),

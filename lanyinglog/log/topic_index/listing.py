@@ -94,14 +94,9 @@ def _total(subtotals: Sequence[Subtotal]) -> Subtotal | None:
     """The sum of the ``subtotals`` of one topic, which are in order."""
     if not subtotals:
         return None
+    _, messages, sizes, _, _ = zip(*subtotals, strict=True)
     topic, _, _, last_seq, index = subtotals[-1]
-    return (
-        topic,
-        sum(subtotal[1] for subtotal in subtotals),
-        sum(subtotal[2] for subtotal in subtotals),
-        last_seq,
-        index,
-    )
+    return topic, sum(messages), sum(sizes), last_seq, index
 
 
 def indexed(
@@ -126,7 +121,9 @@ def _below(
             wanted = seqs(topic) if posting < stop else range(0)
             if child.lowest_seq in wanted and last_seq in wanted:
                 # The page's first run may begin before its lowest seq, which is the end of that run.
-                deleted_count = deleted.count_within(child.lowest_seq - min(child.messages, MESSAGES_MAX), last_seq + 1)
+                if deleted:
+                    first_seq = child.lowest_seq - min(child.messages, MESSAGES_MAX)
+                    deleted_count = deleted.count_within(first_seq, last_seq + 1)
                 if not deleted_count:
                     yield [(topic, child.messages, child.bytes, last_seq, index)], topic
                     continue
@@ -159,11 +156,8 @@ def _of_leaf(postings: Sequence[bytes], seqs: Seqs, deleted: DeletedSeqs) -> lis
         name = topic_of(postings[at])
         topic, begin, at = name.decode(), at, bisect_left(postings, key_after(name), at)
         wanted = seqs(topic)
-        runs = [
-            (topic, count, stop - start, seq, index)
-            for seq, index, count, start, stop in map(numbers_of, postings[begin:at])
-            if seq in wanted
-        ]
+        numbers = map(numbers_of, postings[begin:at])
+        runs = [(topic, count, stop - start, seq, index) for seq, index, count, start, stop in numbers if seq in wanted]
         if deleted:
             runs = _without_deleted(runs, deleted)
         total = runs[0] if len(runs) == 1 else _total(runs)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import groupby
 
 from simulator.memory_store import MemoryStore
 from support.encoded_runs import encode_columns
 
 from lanyinglog.format.batch import decode_run, encode_batch
 from lanyinglog.format.results import TopicStat
-from lanyinglog.format.topics import matcher
+from lanyinglog.format.topics import DELETED_PREFIX, matcher, subject_of
 from lanyinglog.log import stored_reads
 from lanyinglog.log.page import BackwardCount, BackwardPage, PageBuilder
 from lanyinglog.log.stored_reads import History
@@ -30,11 +31,13 @@ TOPICS = ("a", "a.b", "a.b.c", "a.c", "a-b", "ab", "b", "b.c", "busy", "busy", "
 def expected_topics(log, filters):
     matches = matcher([">"], own=True) if filters is None else matcher(filters)
     stats = {}
-    for one in log.sent:
-        if matches(one.topic) and not one.is_purged:
-            old = stats.get(one.topic, TopicStat(one.topic, 0, 0, 0, 0))
-            size = old.bytes + log.run_bytes.get(one.seq, 0)
-            stats[one.topic] = TopicStat(one.topic, old.messages + 1, size, one.seq, one.timestamp)
+    remaining = [one for one in log.sent if matches(one.topic) and not one.is_purged]
+    for (_, count, size), of_run in groupby(remaining, lambda one: one.run):
+        left = list(of_run)
+        last = left[-1]
+        old = stats.get(last.topic, TopicStat(last.topic, 0, 0, 0, 0))
+        size = old.bytes + size * len(left) // count
+        stats[last.topic] = TopicStat(last.topic, old.messages + len(left), size, last.seq, last.timestamp)
     return [stats[topic] for topic in sorted(stats)]
 
 
@@ -66,6 +69,8 @@ class Sent:
     timestamp: int
     topic: str
     is_purged: bool = False
+    run: tuple[int, int, int] = (0, 0, 0)
+    """The first seq, the number of messages and the size of its run."""
 
 
 class IndexedLog:
@@ -74,7 +79,6 @@ class IndexedLog:
         self.machine = StateMachine()
         self.sent = []
         self.recent = {}
-        self.run_bytes = {}  # first seq of a run -> its size
         self._unstored = []
         self.reopen()
         self._append(KIND_LEVEL, encode_level(FeatureLevel.KNOWN, "test"))
@@ -98,13 +102,19 @@ class IndexedLog:
         encoded = [encode_columns(topic, [topic.encode()] * count) for topic, count in counted]
         batch = encode_batch((self.machine.applied + 1).to_bytes(16, "big"), 1, encoded)
         for topic, seq, timestamp, count, start, stop in self._append(KIND_BATCH, batch):
-            self.sent += [Sent(seq + at, timestamp + at, topic) for at in range(count)]
-            self.run_bytes[seq] = stop - start
+            self.sent += [Sent(seq + at, timestamp + at, topic, run=(seq, count, stop - start)) for at in range(count)]
 
     def purge(self, pattern):
         self._append(KIND_PURGE, Purge(pattern, self.machine.applied).encode())
         for message in self.sent:
-            message.is_purged |= matcher([pattern], own=True)(message.topic)
+            message.is_purged |= matcher([pattern], own=True)(subject_of(message.topic))
+
+    def delete(self, message):
+        deleted = encode_columns(DELETED_PREFIX + message.topic, [b"%d" % message.seq])
+        batch = encode_batch((self.machine.applied + 1).to_bytes(16, "big"), 1, [deleted])
+        [(topic, seq, timestamp, _, start, stop)] = self._append(KIND_BATCH, batch)
+        self.sent.append(Sent(seq, timestamp, topic, run=(seq, 1, stop - start)))
+        message.is_purged = True
 
     def expire(self, topics, seq):
         """Gives ``topics`` a rule, and moves its watermark to ``seq`` unless it is further. The seq must end a run."""

@@ -26,7 +26,7 @@ def test_counts_equal_a_full_scan(seed, monkeypatch):
     def expire():
         topics = source.choice(RULES)
         rule = log.machine.rules.rules.get(topics)
-        run_ends = [seq - 1 for seq in log.run_bytes if rule is None or seq > rule.watermark]
+        run_ends = [seq - 1 for seq in sorted({one.run[0] for one in log.sent}) if rule is None or seq > rule.watermark]
         log.expire(topics, source.choice(run_ends[:20] or [0]))
 
     def check():

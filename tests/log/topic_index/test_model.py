@@ -1,4 +1,4 @@
-"""The index gives what a scan gives, whatever was built, merged, trimmed, purged, lost or damaged."""
+"""The index gives what a scan gives, whatever was built, merged, trimmed, purged, deleted, lost or damaged."""
 
 from __future__ import annotations
 
@@ -72,7 +72,13 @@ def test_index_equals_full_scan(seed, monkeypatch):
     def publish():
         log.publish(*[(source.choice(TOPICS), source.randrange(1, 4)) for _ in range(source.randrange(1, 6))])
 
+    def delete():
+        messages = [one for one in log.sent if one.topic in TOPICS]
+        if messages and seed % 2:
+            log.delete(source.choice(messages))
+
     actions = {
+        delete: 15,
         publish: 30,
         log.checkpoint: 15,
         log.step: 40,

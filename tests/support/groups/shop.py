@@ -81,6 +81,7 @@ class Shop:
         self.purge_admin = PurgeAdmin(node.service, coordinator, self.letters, self.sweeper, self._purge_retained)
         self._number = 0
         self._workers = itertools.count()
+        self._purges = itertools.count(1)
 
     async def worker(self):
         worker = ShopWorker(await self.coordinator.term())
@@ -91,7 +92,7 @@ class Shop:
         return await self.purge_admin.retained_purge(**arguments)
 
     async def purge(self, pattern):
-        await self.purge_admin.topic_purge(pattern, 7)
+        await self.purge_admin.topic_purge(pattern, next(self._purges))
 
     @property
     def group(self):
