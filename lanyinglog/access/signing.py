@@ -27,6 +27,7 @@ def sign_token(
     groups: Sequence[str] | None = None,
     table_read: Sequence[str] | None = None,
     table_write: Sequence[str] | None = None,
+    delete: Sequence[str] | None = None,
     push: bool = True,
 ) -> str:
     """Returns a token for ``user``. It asks no node, so it needs no rights.
@@ -36,6 +37,7 @@ def sign_token(
     - ``cluster``: the name of the cluster, from `Client.cluster_name`
     - ``life``: seconds until the token expires; nodes refuse more than the key allows
     - ``publish``, ``subscribe``, ``groups``, ``table_read``, ``table_write``: lists that narrow the key's rights
+    - ``delete``: the same for deleting messages; a token that narrows anything else may delete nothing without it
     - ``push``: False gives up the key's ``--push``
 
     Raises `ConfigError` for an unusable file, and `BadRequest` or `BadTopic` for other invalid arguments.
@@ -57,6 +59,7 @@ def sign_token(
         publish=_checked(publish, check_filter),
         subscribe=_checked(subscribe, check_filter),
         groups=_checked(groups, check_filter),
+        delete=_checked(delete, check_filter),
         table_read=_checked(table_read, check_right),
         table_write=_checked(table_write, check_right),
     )

@@ -2,8 +2,8 @@
 
 Signing needs a private key, and verifying its public key. A token names its key (``iss``), its user (``sub``) and the
 cluster (``aud``), when it was issued (``iat``) and when it expires (``exp``). It may have its own ``publish``,
-``subscribe``, ``groups``, ``table_read`` and ``table_write`` claims, and then allows only what both it and the key
-allow. The key determines the algorithm. If the token did, anybody could forge one that needs no signature.
+``subscribe``, ``groups``, ``delete``, ``table_read`` and ``table_write`` claims, and then allows only what both it and
+the key allow. The key determines the algorithm. If the token did, anybody could forge one that needs no signature.
 """
 
 from __future__ import annotations

@@ -83,6 +83,7 @@ KEY_FIELDS = (
     KeyField("publish", FieldKind.FILTERS, _FILTERS, high=FILTERS_MAX),
     KeyField("subscribe", FieldKind.FILTERS, _FILTERS, high=FILTERS_MAX),
     KeyField("groups", FieldKind.FILTERS, _FILTERS, high=FILTERS_MAX),
+    KeyField("delete", FieldKind.FILTERS, _FILTERS, high=FILTERS_MAX, since=levels.DELETIONS_SINCE, feature="--delete"),
     KeyField("watch", FieldKind.FLAG, _FLAGS),
     KeyField("admin", FieldKind.FLAG, _FLAGS),
     KeyField("life_s", FieldKind.NUMBER, _LIFE, low=1, high=LIFE_S_MAX),
@@ -152,5 +153,5 @@ KEY_FIELDS = (
 QUOTAS = ("messages_s", "bytes_s")
 TABLE_RIGHTS = tuple(field.name for field in KEY_FIELDS if field.kind is FieldKind.TABLE_RIGHTS)
 PROVIDER_FIELDS = tuple(field.name for field in KEY_FIELDS if field.feature == _PROVIDERS)
-ROOM_KINDS = ("publish", "subscribe", *TABLE_RIGHTS, "presence")
+ROOM_KINDS = ("publish", "subscribe", "delete", *TABLE_RIGHTS, "presence")
 """The rights that may have a placeholder for rooms."""

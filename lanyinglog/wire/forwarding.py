@@ -14,6 +14,7 @@ _CLIENT = {
     **dict.fromkeys(
         ("publish", "subscribe", "groups", "table_read", "table_write", "features"), Value(list, items=_TEXT)
     ),
+    "delete": Value(list, or_null=True, items=_TEXT),  # an edge of 0.11 omits it
     **dict.fromkeys(("watch", "admin", "everywhere", "anonymous", "may_hold"), Value(bool)),
     **dict.fromkeys(("user", "address", "program"), _TEXT),
     "owner": Value(str, high=OWNER_BYTES_MAX),

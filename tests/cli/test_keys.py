@@ -243,3 +243,20 @@ def test_push_is_a_right_of_a_keys_users_which_a_token_can_give_up(node: Closed)
         assert not may_push(token)
         with pytest.raises(lanyinglog.BadRequest, match="has no users"):
             client.ask("key_set", key="anyone", push=True)
+
+
+def test_delete_is_listed_tested_audited_and_claimed(node: Closed) -> None:
+    def deletable(*options: str) -> list[str]:
+        token = node.run("token", "chat.pem", "anna", *options).out.decode().strip()
+        request = urllib.request.Request(f"{node.web}/v1/rights", headers={"Authorization": f"Bearer {token}"})
+        with urllib.request.urlopen(request, timeout=30) as answer:
+            return json.load(answer)["delete"]
+
+    assert node.run("key", "add", "chat", "--publish", "chat.>", "--delete", "chat.{sub}").code == 0
+    assert b"chat.{sub}" in node.run("key", "list", "--format", "table").out
+    tested = [node.run("key", "test", "chat", "delete", topic, "--user", "anna") for topic in ("chat.anna", "chat.ben")]
+    assert [result.code for result in tested] == [0, 1]
+    with lanyinglog.sync.connect(node.server) as client:
+        assert client.history("$sys.access", limit=1).messages[0].json()["values"]["delete"] == ["chat.{sub}"]
+    assert deletable() == deletable("--publish", "", "--delete", "chat.*") == ["chat.anna"]
+    assert deletable("--publish", "chat.anna") == []

@@ -166,6 +166,22 @@ def test_conditions_hold_at_an_edge_and_need_the_right_to_read(site):
         assert anna.ask(Publish(batch)).code == "forbidden"
 
 
+def test_a_worker_at_an_edge_deletes_only_what_its_key_allows(site):
+    with site.connect(site.node) as admin:
+        rights = {"subscribe": ["lines.>"], "groups": ["filter"], "delete": ["lines.{sub}"]}
+        admin.ask("key_set", key="moderators", public=site.public, **rights)
+        own, other = (admin.publish(f"lines.{user}", b"x").seq for user in ("anna", "bob"))
+
+    def transaction(topic, seq):
+        return Transact(1, (seq,), encode_batch(os.urandom(16), 1, [encode_in_parts(topic, [b"%d" % seq])]))
+
+    with site.client(site.e1, site.token("anna", key="moderators")) as anna:
+        assert isinstance(anna.ask(work("filter", "lines.>")), Working)
+        assert anna.next_of(Deliver).runs
+        assert "allowed: lines.anna" in anna.ask(transaction("$sys.deleted.lines.bob", other), 2).message
+        assert isinstance(anna.ask(transaction("$sys.deleted.lines.anna", own), 3), Acked)
+
+
 def test_an_edge_says_that_it_leads_and_names_no_node(site):
     with site.client(site.e1) as client:
         status = until(lambda: (found := client.ask(Status()).status)["role"] == "leader" and found)

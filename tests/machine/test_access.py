@@ -199,5 +199,15 @@ def test_campaigns_waits_for_its_level_and_gives_nothing_at_an_earlier_edge() ->
         assert copy.keys["web"] == expected
 
 
+def test_delete_waits_for_its_level_and_gives_nothing_at_an_earlier_edge() -> None:
+    state, values = Access(), {"public": "x", "delete": ["chat.{sub}"]}
+    with pytest.raises(BadRequest, match="--delete"):
+        state.change(encode_access("set", "web", values), ApplyContext(1, 0, TopicTable(), Producers(), 0, 17))
+    apply(state, 1, "set", "web", values)
+    for level, expected in ((17, Key("x")), (18, Key("x", delete=("chat.{sub}",)))):
+        (copy := Access()).put_row(b"web", state.row(b"web", level))
+        assert copy.keys["web"] == expected
+
+
 def test_the_table_of_fields_has_each_field_of_a_key_once():
     assert sorted(field.name for field in KEY_FIELDS) == sorted(Key._fields)

@@ -10,8 +10,10 @@ from support.session.school import is_forbidden, publish, runs_of, school, subsc
 from lanyinglog.access import memberships
 from lanyinglog.errors import BadRequest
 from lanyinglog.format import rooms, tables
+from lanyinglog.format.batch import encode_in_parts
 from lanyinglog.format.rooms import ROOMS_TABLE, ROOMS_TOPIC, MembershipKey, RoomRight
-from lanyinglog.wire.replies import Error, Push
+from lanyinglog.wire.replies import Error, OperationReply, Push
+from lanyinglog.wire.requests import OperationRequest
 from lanyinglog.wire.tables import RowsGet, RowsReply, RowsScan
 
 
@@ -223,3 +225,44 @@ async def test_only_the_oldest_rooms_count_and_the_next_takes_a_free_place(autoj
         assert "beyond the limit" in (await is_forbidden(anna, subscribe("room.a.>"))).message
         await at.remove("a")
         assert "beyond the limit" not in (await is_forbidden(anna, subscribe("room.a.>"))).message
+
+
+def deletion_in(topic, seq=1):
+    return encode_in_parts(f"$sys.deleted.{topic}", [b"%d" % seq])
+
+
+@pytest.mark.trio
+async def test_the_right_to_delete_follows_roles_and_ends_with_the_membership(autojump_clock):
+    async with school() as at:
+        await at.add("7b")
+        anna = await at.connect()
+        await anna.send(publish(deletion_in("room.7b.chat.anna")), 1)
+        await anna.expect_error("not_leader", 1)  # so it has passed the check of rights
+        of_ben = publish(deletion_in("room.7b.chat.ben"))
+        assert "lacks the role teacher" in (await is_forbidden(anna, of_ben)).message
+        await at.add("7b", role="teacher")
+        await anna.send(of_ben, 2)
+        await anna.expect_error("not_leader", 2)
+        await at.remove("7b")
+        await at.memberships.refresh()
+        assert "not a member" in (await is_forbidden(anna, publish(deletion_in("room.7b.chat.anna")))).message
+
+
+@pytest.mark.trio
+async def test_a_member_lists_and_reads_the_deletions_of_a_room_until_the_removal(autojump_clock):
+    async with school() as at:
+        await at.add("7b")
+        topics = ("room.7b.chat.ben", "room.8a.chat.ben")
+        await write(at.cluster, list(map(message, topics)))
+        await write(at.cluster, [deletion_in(topics[0], 3), deletion_in(topics[1], 4)])
+        anna = await at.connect()
+        await is_forbidden(anna, subscribe("$sys.deleted.room.8a.>"))
+        reader = await anna.subscribe("$sys.deleted.room.7b.>", request=1)
+        assert [one.payload for one in await reader.messages(1)] == [b"3"]
+        lister = await at.connect()
+        listed = (await lister.ask(OperationRequest("topics"), 1, OperationReply)).answer["rows"]
+        assert [row["topic"] for row in listed if row["topic"][0] == "$"] == ["$sys.deleted.room.7b.chat.ben"]
+        await at.remove("7b", deletion_in(topics[0], 3))
+        while not isinstance(reply := (await anna.receive()).message, Error):
+            assert reply.messages == 0
+        assert reply.code == "forbidden"

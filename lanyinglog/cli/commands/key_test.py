@@ -29,6 +29,7 @@ from lanyinglog.cli.connect import Client, Connect, with_connect
 from lanyinglog.cli.options import Command
 from lanyinglog.cli.terminal import output
 from lanyinglog.errors import BadToken, ConfigError, Forbidden
+from lanyinglog.format.deletions import check_deletable
 from lanyinglog.format.rooms import ROOMS_TABLE, check_user, removal, role_in, user_prefix
 from lanyinglog.format.tables import check_table, encode_key
 from lanyinglog.format.topics import check_filter, check_published
@@ -50,6 +51,7 @@ def _check_change_room(rights: Rights, room: str) -> None:
 _CHECKS: Mapping[str, Callable[[Rights, str], object]] = {
     "publish": lambda rights, topic: rights.check_publish([check_published(topic)]),
     "subscribe": lambda rights, pattern: rights.check_subscribe([check_filter(pattern)]),
+    "delete": lambda rights, topic: rights.check_delete([check_deletable(topic)]),
     "presence": lambda rights, pattern: rights.check_presence(check_filter(pattern)),
     "group": lambda rights, name: rights.check_group(name, []),
     "table-read": lambda rights, text: rights.check_table_read(*_table_and_keys(text)),
@@ -63,6 +65,7 @@ _CHECKS: Mapping[str, Callable[[Rights, str], object]] = {
 _FILTERS = {
     "publish": "publish",
     "subscribe": "subscribe",
+    "delete": "delete",
     "presence": "presence",
     "group": "groups",
     "table-read": "table_read",
@@ -73,6 +76,7 @@ _FILTERS = {
 _PHRASES = {
     "publish": "publish to",
     "subscribe": "subscribe to",
+    "delete": "delete messages of",
     "presence": "see who subscribes to",
     "group": "work in group",
     "table-read": "read table",

@@ -30,7 +30,7 @@ from lanyinglog.process.written_files import write_private
 from lanyinglog.text.text_files import FILE_BYTES_MAX, check_pem, decode, read_pem, read_text
 
 _COLUMNS = ("key", "publish", "subscribe", "groups", "watch", "admin", "life_s")
-_FILTERS = ("publish", "subscribe", "groups", *TABLE_RIGHTS)
+_FILTERS = ("publish", "subscribe", "groups", "delete", *TABLE_RIGHTS)
 _NONE = "none"
 _KEYS_NAMED_MAX = 9
 _DROPPABLE = ("life_s", "admin", "watch", "groups")
@@ -47,6 +47,7 @@ _narrowing = stacked(
     _filters_option("--publish", "publish", "Topics the user may publish to."),
     _filters_option("--subscribe", "subscribe", "Topics the user may subscribe to; {sub} expands to the user's name."),
     _filters_option("--group", "groups", "Consumer groups the user may join, by name or filter."),
+    _filters_option("--delete", "delete", "Topics whose messages the user may delete."),
     _filters_option("--table-read", "table_read", "Tables, or keys of a table, the user may read.", "TABLE[:KEY]"),
     _filters_option("--table-write", "table_write", "The same for puts and deletes.", "TABLE[:KEY]"),
 )
@@ -144,7 +145,7 @@ def list_keys(client: Client, form: str) -> None:
 def _print_rights(
     rows: list[dict[str, Any]], columns: Sequence[str], *, form: str, droppable: Sequence[str] = ()
 ) -> None:
-    """Prints keys or a client's rights. Tables and push get a column only if used."""
+    """Prints keys or a client's rights. Deletion, tables and push get a column only if used."""
     if output.is_table(form):
         for row in rows:
             if row.get("rooms") is False and any(
@@ -156,7 +157,7 @@ def _print_rights(
             row["presence"] = None if row.get("presence") is None else " ".join(row["presence"]) or _NONE
         at = columns.index("watch")
         flags = ("push", "campaigns", "backend", "full")
-        optional = (*TABLE_RIGHTS, "presence", *flags, "issuer", "audience", "backdated_s", *QUOTAS)
+        optional = ("delete", *TABLE_RIGHTS, "presence", *flags, "issuer", "audience", "backdated_s", *QUOTAS)
         used = [name for name in optional if any(row.get(name) for row in rows)]
         columns = [*columns[:at], *used, *columns[at:]]
     output.print_rows(rows, columns, form=form, empty="no keys yet", droppable=droppable)
@@ -278,7 +279,7 @@ def _per_user_features(values: Mapping[str, Any]) -> set[str]:
 
 def _warn_if_for_users(row: dict[str, Any], form: str) -> None:
     if row.get("backend") and (
-        row["push"] or row.get("rooms") or any(USER in right for name in _FILTERS for right in row[name])
+        row["push"] or row.get("rooms") or any(USER in right for name in _FILTERS for right in row.get(name, ()))
     ):
         effect = "with --backend, each of them can fill the shared limits and stop retention"
         signs = f"{USER}, {{room}}" if row.get("rooms") else USER
@@ -456,7 +457,8 @@ def token(
 ) -> None:
     """Print a token for USER, signed with the private key in FILE.
 
-    Without filters, the token has all the permissions of its key.
+    Without filters, the token has all the permissions of its key. With any filter or --no-push, it may delete messages
+    only as --delete says.
     """
     from lanyinglog.access.tokens import read, sign
 

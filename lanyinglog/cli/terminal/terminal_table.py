@@ -16,7 +16,7 @@ CUT_MARK = "..."
 _GAP = "  "
 _BOLD, _DIM = "1", "2"
 _ROLE_STYLES = {"leader": "1;32", "unreachable": "1;31", "candidate": "33"}
-_WITH_ESCAPED_NAMES = ("topic", "filters", "key", "publish", "subscribe", "table_read", "table_write")
+_WITH_ESCAPED_NAMES = ("topic", "filters", "key", "publish", "subscribe", "delete", "table_read", "table_write")
 
 
 class _Column(NamedTuple):

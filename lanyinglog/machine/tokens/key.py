@@ -20,7 +20,7 @@ USER = "{sub}"
 class Key(NamedTuple):
     """A public key, and the maximum rights of the tokens that it signs: filters for publishing, subscribing and
     consumer groups. ``watch`` allows reading the state of the cluster, and ``admin`` changing it. ``life_s`` is the
-    maximum lifetime of a token.
+    maximum lifetime of a token. ``delete`` has the topics whose messages its users may delete.
 
     Each user may publish ``messages_s`` messages and ``bytes_s`` bytes a second; 0 is no limit. ``table_read`` and
     ``table_write`` are rights to tables (`format.tables`). With ``push``, each user may manage their own devices, inbox
@@ -61,6 +61,7 @@ class Key(NamedTuple):
     presence: tuple[str, ...] | None = None
     campaigns: bool = False
     full: bool = False
+    delete: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Key:

@@ -18,7 +18,7 @@ from functools import partial
 
 import trio
 
-from lanyinglog.access.rights import ANYONE, SIGNED, Rights
+from lanyinglog.access.rights import ANYONE, SIGNED, WRITING, Rights
 from lanyinglog.errors import Busy, LanyingError, NoLeader
 from lanyinglog.format.key_fields import TABLE_RIGHTS
 from lanyinglog.remote.forward_queue import without_hint
@@ -40,7 +40,7 @@ def acting_for(client: ClientInfo, rights: Rights, features: Sequence[str]) -> A
     and the rooms of a transaction are left out: this process enforces them.
     """
     filters = {name: list(getattr(rights, name)) for name in SIGNED + TABLE_RIGHTS}
-    for name in ("publish", "table_write"):
+    for name in WRITING:
         filters[name] += rights.in_any_room(name)
     flags = {"watch": rights.watch, "admin": rights.admin, "everywhere": rights.everywhere}
     names = {"user": rights.user, "address": client.address, "program": client.program}

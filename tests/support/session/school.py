@@ -17,6 +17,7 @@ from support.session.tokens import PRIVATE, PUBLIC
 KEY = {
     "subscribe": ["room.{room}.>"],
     "publish": ["room.{room:speaker}.chat.{sub}"],
+    "delete": ["room.{room}.chat.{sub}", "room.{room:teacher}.>"],
     "table_read": ["boards:{room}"],
     "table_write": ["push.rooms:{room:teacher}"],
 }
