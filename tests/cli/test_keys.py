@@ -257,6 +257,6 @@ def test_delete_is_listed_tested_audited_and_claimed(node: Closed) -> None:
     tested = [node.run("key", "test", "chat", "delete", topic, "--user", "anna") for topic in ("chat.anna", "chat.ben")]
     assert [result.code for result in tested] == [0, 1]
     with lanyinglog.sync.connect(node.server) as client:
-        assert client.history("$sys.access", limit=1).messages[0].json()["values"]["delete"] == ["chat.{sub}"]
+        assert client.history("$sys.access", limit=1).messages[0].json()["delete"] == ["chat.{sub}"]
     assert deletable() == deletable("--publish", "", "--delete", "chat.*") == ["chat.anna"]
     assert deletable("--publish", "chat.anna") == []
