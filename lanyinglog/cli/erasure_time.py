@@ -1,4 +1,7 @@
-"""When data that is hidden or deleted now will have left the nodes' files. ``user forget`` and ``log purge`` say so."""
+"""When data that is hidden or deleted now will have left the nodes' files.
+
+``user forget``, ``log purge`` and ``delete`` say so.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from lanyinglog.format.archive_report import ARCHIVES_TABLE, ArchiveReport, arch
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.levels import COMPACTION_SINCE
 from lanyinglog.format.retention_rules import Rules, TopicRule
-from lanyinglog.format.routes import MAIN
+from lanyinglog.format.routes import MAIN, in_words
 from lanyinglog.text.escaping import command
 
 if TYPE_CHECKING:
@@ -34,8 +37,11 @@ PURGE_S_PER_GB = 3_600
 COMPACTION_S = 3_600
 """The time from a message's expiry until it is compacted (`log.compaction_plan`)."""
 USER_TOPICS = ("$push.>", "$table.push.>")
-"""The topics whose messages have what ``user forget`` deletes."""
-_COPIES = "Copies in $dead.GROUP and $table.mqtt.retained stay until the messages of those topics expire"
+"""The topics whose messages have what ``user forget`` deletes, including the memberships of rooms.
+
+A login and a delayed notification are in entries without messages. Those are compacted with the command to forget the
+user, which follows them in ``$push.commands``.
+"""
 _MINUTES = len("2026-12-17 07:27")
 _NS = 10**9
 
@@ -53,7 +59,7 @@ def report_erasure(client: Client, logs: Iterable[str], form: str, estimate: Est
     times: list[int | None] = []
     for log in logs:
         try:
-            at, words = estimate(client.log(log).log_info(), time.time())
+            at, words = estimate(client.log(log).ask("log_info", counts=False), time.time())
             if at is not None:
                 at, words = with_archives(at, words, log, _archives(client))
         except LanyingError as error:  # the command itself has succeeded
@@ -65,6 +71,14 @@ def report_erasure(client: Client, logs: Iterable[str], form: str, estimate: Est
         times.append(at)
     known = [at for at in times if at is not None]
     return utc_time(max(known) * _NS) if known and len(known) == len(times) else None
+
+
+def report_purge_erasure(client: Client, logs: Iterable[str], form: str) -> str | None:
+    """Calls `report_erasure` for messages of ``logs`` that were just purged or deleted, and for their copies.
+
+    ``main`` always counts, because it has the retained MQTT messages of all logs.
+    """
+    return report_erasure(client, dict.fromkeys([*logs, MAIN]), form, erasure_of_purge)
 
 
 def _archives(client: Client) -> dict[str, ArchiveReport]:
@@ -87,7 +101,7 @@ def with_archives(at: int, words: str, log: str, archives: Mapping[str, ArchiveR
 
 
 def erasure_of_purge(info: Mapping[str, Any], now: float) -> Erasure:
-    """When the log of ``info`` will have erased the messages that were purged ``now``."""
+    """When the log of ``info`` will have erased the messages that were purged or deleted ``now``."""
     by_limits = erasure_by_limits(info, now)
     if info["level"] < COMPACTION_SINCE:
         at, words = by_limits
@@ -99,7 +113,7 @@ def erasure_of_purge(info: Mapping[str, Any], now: float) -> Erasure:
     if limits_at is not None and not info.get("held_for"):
         at = min(at, limits_at)
     sooner = command("log compact", options=_log_options(info))
-    return at, f"{_erases(info, at)}, or at once with {sooner}. Backups made until then may keep it. {_COPIES}"
+    return at, f"{_erases(info, at)}, or at once with {sooner}. Backups made until then may keep it"
 
 
 def erasure_of_user(info: Mapping[str, Any], now: float) -> Erasure:
@@ -122,7 +136,8 @@ def erasure_of_user(info: Mapping[str, Any], now: float) -> Erasure:
 def _erasure_by_rules(info: Mapping[str, Any], now: float) -> Erasure:
     age_s = _age_by_rules(info)
     if age_s is None:
-        return None, f"{_stays(info)}, because some of push's topics have no age. {_advice_for_rules(info)}"
+        topics = in_words(_filters_without_age(info))
+        return None, f"{_stays(info)}, because no rule gives an age to {topics}. {_advice_for_rules(info)}"
     if info.get("drill"):
         return None, f"{_stays(info)}, because nothing expires in a drill. The rules apply again when that is ended"
     concerned = _rules_of(info).concerning(USER_TOPICS)

@@ -34,6 +34,7 @@ SECTIONS = {
         "subscribe": ("subscribe:subscribe", "Print messages as they arrive."),
         "history": ("history:history", "Print the last messages, and page further back."),
         "count": ("history:count", "Count the messages after a seq, such as unread ones."),
+        "delete": ("delete:delete", "Delete messages of a topic, by their seqs."),
         "request": ("request:request", "Publish a request, and print its reply."),
         "delayed": ("delayed:delayed", "List and cancel delayed messages."),
         "topics": ("log:topics", "List topics with message count, size and last seq."),

@@ -11,7 +11,7 @@ import click
 
 from lanyinglog.cli import compacting
 from lanyinglog.cli.connect import Client, Connect, log_option, names_of, with_client, with_connect
-from lanyinglog.cli.erasure_time import erasure_of_purge, report_erasure
+from lanyinglog.cli.erasure_time import report_purge_erasure
 from lanyinglog.cli.options import Command, Count, Decorator, client_options, option, stacked
 from lanyinglog.cli.retention_limits import limits_in, warn_if_never_reached
 from lanyinglog.cli.terminal import output
@@ -25,18 +25,19 @@ from lanyinglog.cli.topic_rules import confirm_rule, print_rules, rule_change
 from lanyinglog.diagnostics.checks import UNINDEXED_ENTRIES_MAX
 from lanyinglog.diagnostics.holds import advice_for_hold, why_held
 from lanyinglog.diagnostics.reports import LogReport
-from lanyinglog.errors import BadTopic, ConfigError, Forbidden, LanyingError, Trimmed
+from lanyinglog.errors import ConfigError, Forbidden, LanyingError, Trimmed
 from lanyinglog.format.json_lines import utc_time
 from lanyinglog.format.levels import COMPACTION_SINCE
-from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.format.routes import MAIN, Routes, in_words
-from lanyinglog.format.topics import check_filter, key_prefixes, matcher
+from lanyinglog.format.topics import check_filter
 from lanyinglog.net.address import Address
 from lanyinglog.text import values
 
 _COLUMNS = ("limit", "maximum", "current")
 _PREVIEW_TOPICS_MAX = 10_000
 """A purge counts at most this many topics for its question."""
+_PREVIEW_S = 3.0
+"""How long a purge looks at its topics before it goes on without knowing them."""
 _TOPIC_COLUMNS = ("topic", "messages", "bytes", "last_seq", "last_time")
 
 
@@ -180,35 +181,52 @@ def _count_younger(client: Client, info: Mapping[str, Any], age_s: int) -> int:
 @log.command(cls=Command)
 @click.argument("filter", metavar="FILTER")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@with_client()
-def purge(filter: str, yes: bool, client: Client, form: str) -> None:
-    """Purge the current messages of the topics that match FILTER.
+@with_connect()
+def purge(filter: str, yes: bool, connect: Connect, form: str) -> None:
+    """Purge the current messages of the topics that match FILTER, with their dead letters and retained MQTT messages.
 
-    Nobody can read them afterwards. It also drops their pending dead letters, and deletes the topics' retained MQTT
-    messages. A dropped dead letter can still be read in $dead.GROUP. Other topics and all seqs are unchanged. The
-    nodes erase the messages from their files within about a day, or at once after log compact. The command says when.
+    Nobody can read them afterwards. Other topics and all seqs are unchanged. The nodes erase the messages from their
+    files within about a day, or at once after log compact. The command says when.
+
+    Names of users and rooms are escaped in topics. If only the escaped spelling of FILTER matches, the command fails.
     """
-    stats = client.topics(filter, limit=_PREVIEW_TOPICS_MAX)
-    at_least = "at least " if len(stats) == _PREVIEW_TOPICS_MAX else ""
-    what = f"{at_least}{counted(sum(stat.messages for stat in stats), 'message')} of {counted(len(stats), 'topic')}"
-    logs = Routes(client.logs()).logs_of([filter]) if stats else ()
-    if not stats:
-        # Tables show the names of users decoded. Typed that way, a purge would seem to erase a user, and erase nothing.
-        if not filter.isascii() and not _has_copies(client, filter):
-            error = BadTopic(f"no topic matches {filter}, so nothing was purged")
-            error.advice = "the names of users and rooms are escaped: type them as topics --format json shows them"
-            raise error
-        output.note(f"lanyinglog: no topic with messages matches {filter}")
-    if stats and not yes:
-        output.confirm(
-            f"Permanently purge {what} from {in_words(logs)}, with their dead letters and retained messages?"
-        )
-    elif not yes and _has_copies(client, filter):
-        output.confirm(f"Permanently purge the dead letters and retained messages of {filter}?")
-    info = client.purge(filter)
-    if stats and output.is_table(form):
-        output.note(f"purged {what}")
-    _print(info | {"erased_by": report_erasure(client, logs, form, erasure_of_purge)}, form)
+    check_filter(filter)
+    with connect() as client:
+        logs = Routes(client.logs()).logs_of([filter])
+        is_empty = False
+        if yes:
+            is_empty = _is_known_empty(connect, filter, logs)
+        else:
+            what = f"{_preview(connect, filter)} from {in_words(logs)}"
+            output.confirm(f"Permanently purge {what}, with any dead letters and retained messages of those topics?")
+        info = client.purge(filter)
+        if is_empty:
+            output.note(f"lanyinglog: no topic with messages matches {filter}")
+        erased_by = report_purge_erasure(client, logs, form)
+    output.print_result(info | {"erased_by": erased_by}, f"purged {filter}", form=form)
+
+
+def _preview(connect: Connect, filter: str) -> str:
+    """Says how many messages and topics ``filter`` matches, or only names it if counting them fails or is slow."""
+    try:
+        with connect(timeout_s=_PREVIEW_S) as client:
+            stats = client.topics(filter, limit=_PREVIEW_TOPICS_MAX)
+    except LanyingError:
+        return f"the messages of {filter}"
+    what = f"{counted(sum(stat.messages for stat in stats), 'message')} of {counted(len(stats), 'topic')}"
+    if len(stats) == _PREVIEW_TOPICS_MAX:
+        return f"at least {what}"
+    return what
+
+
+def _is_known_empty(connect: Connect, filter: str, logs: Sequence[str]) -> bool:
+    """Whether one short read of each of ``logs`` shows that ``filter`` has no messages, as after a typing error."""
+    try:
+        with connect(timeout_s=_PREVIEW_S) as client:
+            pages = [client.log(log).history(filter, limit=1) for log in logs]
+    except LanyingError:  # the right to purge does not include that to read
+        return False
+    return not any(page.messages or page.more for page in pages)
 
 
 @log.command(cls=Command)
@@ -226,34 +244,6 @@ def compact(name: str | None, log: str | None, servers: Sequence[Address], timeo
     """
     log = _chosen_log(name, log)
     compacting.compact(servers, log, timeout_s=timeout_s, form=form)
-
-
-def _has_copies(client: Client, filter: str) -> bool:
-    """Whether topics of ``filter`` have retained messages or pending dead letters, or the client may not know."""
-    matches, [prefix] = matcher([filter], own=True), key_prefixes([filter])
-    try:
-        after = None
-        while True:  # by pages, because a scan may need a temporary file, and a purge may be the cure for a full disk
-            page = client.table(RETAINED_TABLE).page(prefix.removesuffix("\0"), after=after, linearizable=False)
-            if any(matches(row.key) for row in page.rows):
-                return True
-            after = page.after
-            if after is None:
-                break
-        groups = [group for group in client.ask("groups")["rows"] if group["letters"]]
-        return any(_has_letters(client.log(group.get("log", MAIN)), group["group"], filter) for group in groups)
-    except Forbidden:
-        return True
-
-
-def _has_letters(client: Client, group: str, filter: str) -> bool:
-    after = 0
-    while after is not None:
-        page = client.ask("letters_search", group=group, topic=filter, after=after)
-        if page["seqs"]:
-            return True
-        after = page["after"]
-    return False
 
 
 def _print(info: dict[str, Any], form: str) -> None:
