@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from lanyinglog.format.conditions import Condition
     from lanyinglog.format.delayed import CancelOutcome
     from lanyinglog.format.fate import Fate, Fates, JobPage, JobState, JobStatus
-    from lanyinglog.format.notifications import Notification, notification, notification_id
+    from lanyinglog.format.notifications import Notification, notification, notification_id, withdrawal
     from lanyinglog.format.results import TopicStat
     from lanyinglog.format.rooms import room_topic
     from lanyinglog.format.tables import Change, Row, RowPage
@@ -106,6 +106,7 @@ __all__ = [
     "sign_token",
     "sync",
     "topic_token",
+    "withdrawal",
 ]
 
 _HOMES = {
@@ -154,6 +155,7 @@ _HOMES = {
     "room_topic": "format.rooms",
     "sign_token": "access.signing",
     "topic_token": "format.topics",
+    "withdrawal": "format.notifications",
 }
 """The module of each lazily imported name. Other names, apart from `errors` and `sync`, are looked up in `errors`."""
 

@@ -57,6 +57,7 @@ SECTIONS = {
     },
     "Push": {
         "notify": ("notifications:notify", "Notify a user: in the inbox, in open apps and on devices."),
+        "withdraw": ("notifications:withdraw", "Take a notification back from a user."),
         "why": ("notifications:why", "Explain what became of a user's notification."),
         "broadcast": ("broadcasts:broadcast", "Notify a whole audience; follow, pause and cancel that."),
         "audience": ("audiences:audience", "Manage the sets of users that broadcasts go to."),

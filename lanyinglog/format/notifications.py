@@ -2,6 +2,8 @@
 
 A notification is a JSON message on `NOTIFY_TOPIC`, keyed by its user. Its *id* is that message's timestamp, which is
 unique in the log. So ids sort by time, and a publish that is repeated idempotently has the same id.
+
+A *withdrawal* takes a notification back. It has the same topic and key, and so the same permission and order.
 """
 
 from __future__ import annotations
@@ -75,7 +77,10 @@ class Notification:
     category: str | None = None
     """The category, which selects the rules for consent, quiet hours and caps. Without one, no rule holds it back."""
     collapse: str | None = None
-    """A collapse key. A newer notification with the same one replaces this one, in the inbox and on devices."""
+    """A collapse key. A newer notification with the same one replaces this one, in the inbox and on devices.
+
+    A silent notification can't have one.
+    """
     ttl: float | None = None
     """The seconds after which no device is woken any more (default: a day). The inbox keeps it regardless."""
     wake_after: float | None = None
@@ -248,7 +253,20 @@ class Notification:
         return cls(*map(value.get, FIELDS))  # type: ignore[arg-type]  # the constructor checks the types
 
     def message_for(self, user: str) -> tuple[str, bytes, bytes]:
-        """The topic, payload and key of the message that sends it to ``user``."""
+        """The topic, payload and key of the message that sends it to ``user``. Raises `BadRequest`."""
+        self._check_new()
+        return self._stored_message_for(user)
+
+    def _check_new(self) -> None:
+        """Raises `BadRequest` if nobody may send it. The constructor can't, because it also reads stored ones."""
+        if self.silent and self.collapse is not None:
+            raise BadRequest(
+                "a silent notification replaces nothing, so it can't have a collapse key:"
+                " to take a notification back, use withdraw"
+            )
+
+    def _stored_message_for(self, user: str) -> tuple[str, bytes, bytes]:
+        """The message of `message_for`, for a notification that has been accepted already."""
         key = user_key(user)
         fields = {"user": user, **self.to_message_json()}
         payload = compact_json(fields)
@@ -308,6 +326,30 @@ def notification(
         providers=providers,
     )
     return content.message_for(user)
+
+
+def withdrawal(user: str, id: str) -> tuple[str, bytes, bytes]:
+    """The message that takes the notification ``id`` back from ``user``, for an atomic batch or a transaction.
+
+    See `Client.withdraw`. Raises `BadRequest`.
+    """
+    key = user_key(user)
+    try:
+        check_id(id)
+    except BadRequest as error:
+        advice = "A delayed notification has no id until it is published: cancel its delayed message instead"
+        raise BadRequest(f"{error.message}. {advice}") from None
+    return NOTIFY_TOPIC, compact_json({"user": user, "withdraw": id}), key.encode()
+
+
+def is_withdrawal(fields: Mapping[str, Any]) -> bool:
+    """Whether the message on `NOTIFY_TOPIC` whose JSON has ``fields`` is a withdrawal, and not a notification."""
+    return fields.keys() == {"user", "withdraw"}
+
+
+def broadcast_refusal(id: str) -> BadRequest:
+    """The error for the withdrawal of the broadcast ``id``, which is one row for its whole audience."""
+    return BadRequest(f"{id} is a broadcast, which can't be withdrawn from one user: cancel the broadcast instead")
 
 
 def notification_id(timestamp: int) -> str:

@@ -56,8 +56,8 @@ RESERVED_TABLES = ("push", "mqtt")
 """The first tokens of the product's own tables. A right covers them only if it begins with that token."""
 SECRETS_TABLE = "push.secrets"
 """Only clients with full rights can read or write it: no key, and not ``web_open``."""
-_SPLIT_FROM = {"push.steps": "push.users"}
-"""A right to the second table covers the first, whose content it had in an earlier release."""
+_SPLIT_FROM = {"push.steps": "push.users", "push.withdrawn": "push.users"}
+"""A right to the second table covers the first, for which an earlier release needed no other right."""
 AGES_TABLE = "lanyinglog.ages"
 """By table, the maximum age of its rows in seconds. Only the operation ``table_set`` writes it."""
 EXPIRED = {"expired": "true"}

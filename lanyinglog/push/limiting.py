@@ -26,6 +26,7 @@ from lanyinglog.push.notifications.rendering import Rendering
 from lanyinglog.push.notifications.rules import Objection
 from lanyinglog.push.notifications.send_jobs import SendJob, Target, add_send_jobs
 from lanyinglog.push.notifications.wakes import Wake, wake_users
+from lanyinglog.push.notifications.withdrawals import report_timer
 from lanyinglog.push.rows import MALFORMED, flaw_of, parse_object
 from lanyinglog.push.transaction import FULL_BYTES, Changes
 
@@ -63,6 +64,8 @@ class LimiterRound:
 
     def _add_keys(self, wake: Wake) -> None:
         self.keys.add_rules(wake.notification, broadcast_id=wake.id if wake.broadcast else None)
+        if not wake.broadcast:
+            self.keys.add_withdrawals(wake.id, wake.users)
         if wake.delayed:  # the other members were read a moment ago, and senders look again anyway
             self.keys.add_members(wake.audience, wake.users)
         keys = self.keys[names.USERS_TABLE]
@@ -116,7 +119,7 @@ class _Limiter:
 
     def __init__(self, rows: RowsByTable, changes: Changes, now: float) -> None:
         self._users, self._setup = rows[names.USERS_TABLE], rows[names.SETUP_TABLE]
-        self._members = rows[names.MEMBERS_TABLE]
+        self._members, self._withdrawn = rows[names.MEMBERS_TABLE], rows[names.WITHDRAWN_TABLE]
         self._changes = changes
         self._now = now
         self._counts: dict[str, CapCounts] = {}
@@ -163,12 +166,17 @@ class _Limiter:
                     self._changes
                 )
         for until, users in held.items():
-            wake_users(self._changes, structs.replace(wake, users=tuple(users)), at=until)
+            timers = wake_users(self._changes, structs.replace(wake, users=tuple(users)), at=until)
+            if not wake.broadcast:
+                for user, key in timers.items():
+                    report_timer(self._changes, user, wake.id, key, wait_s=until - self._now)
 
     def _objection(self, wake: Wake, user: str, profile: Profile, category: Category | None) -> Objection | None:
         """Returns the first rule that forbids waking ``user`` now. If none does, it counts the notification against the
         cap, and returns None.
         """
+        if objection := rules.is_withdrawn(self._withdrawn, user, wake.id):
+            return objection
         if wake.delayed and (objection := rules.has_left(self._members, wake.audience, user)):
             return objection
         if wake.may_be_outdated:

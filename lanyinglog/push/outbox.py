@@ -37,7 +37,8 @@ class OutboxRow(NamedTuple):
         """The arguments with which the row is published, as a message or a notification. Raises `BadRequest`."""
         payload = self.payload_bytes if self.payload is None else self.payload
         if self.notify_user is not None:
-            return Notification.from_json(_json("payload", payload), strict=True).message_for(self.notify_user)
+            notification = Notification.from_json(_json("payload", payload), strict=True)
+            return notification._stored_message_for(self.notify_user)
         headers = {} if self.headers is None else _json("headers", self.headers)
         if not isinstance(headers, dict):
             raise BadRequest(f"headers must be a JSON object, not {self.headers!r:.99}")

@@ -23,6 +23,7 @@ TEXTS = {
     "cap_reached": "the cap of {cap} for {category} is reached",
     "seen": "the user has seen it in the app",
     "replaced": "replaced by {id}",
+    "withdrawn": "it was withdrawn",
     "cancelled": "the broadcast was cancelled",
     "left_audience": "the user has left the audience {audience}",
     "not_in_audience": "the user is not in the audience {audience}",

@@ -21,9 +21,10 @@ from lanyinglog.client.client import Client
 from lanyinglog.client.consumer.job import Job
 from lanyinglog.client.consumer.subscription import Subscription
 from lanyinglog.client.push.log_access import first_rows
+from lanyinglog.client.tables.paging import paged_get
 from lanyinglog.format.tables import table_topic
 from lanyinglog.push import names
-from lanyinglog.push.timers import due_at, fire_timer
+from lanyinglog.push.timers import due_at, fire_timer, key_to_fire
 from lanyinglog.push.transaction import Changes, PushMessage
 from lanyinglog.pusher.broadcasts.backlog import is_planning_behind
 from lanyinglog.pusher.context import PusherContext
@@ -74,11 +75,16 @@ async def _run(context: PusherContext, clock: _TimerClock) -> None:
         if is_retry_tick(ticks[0]):
             await fire_retries(client, ticks[0], changes)
             return 1
+        keys = _leading_keys(ticks)
+        if keys:
+            return await _fire_named(client, clock, keys, changes)
         if clock.is_paced and has_more:
             await _wait_for_planning(client)
         if has_more := await _fire_due(client, clock, changes, context.now()):
             changes.add(clock.tick)
-        return next((at for at, tick in enumerate(ticks) if is_retry_tick(tick)), len(ticks))
+        return next(
+            (at for at, tick in enumerate(ticks) if is_retry_tick(tick) or key_to_fire(tick.payload)), len(ticks)
+        )
 
     async def work() -> None:
         await work_in_transactions(
@@ -94,6 +100,28 @@ async def _run(context: PusherContext, clock: _TimerClock) -> None:
         tasks.start_soon(work)
         tasks.start_soon(ticker.follow, changes)
         await ticker.tick_when_due()
+
+
+def _leading_keys(ticks: Sequence[Job]) -> list[str]:
+    """The timers that the first of ``ticks`` name, up to a tick of another kind."""
+    keys = []
+    for tick in ticks:
+        key = key_to_fire(tick.payload)
+        if key is None:
+            break
+        keys.append(key)
+    return keys
+
+
+async def _fire_named(client: Client, clock: _TimerClock, keys: Sequence[str], changes: Changes) -> int:
+    """Fires the first of the timers ``keys``, as many as fit into a transaction. Returns their number."""
+    rows = dict(await paged_get(client.table(clock.table), set(keys), linearizable=True))
+    for done, key in enumerate(keys):
+        if changes.is_full:
+            return done
+        if key in rows:
+            fire_timer(changes, rows.pop(key), clock.table)
+    return len(keys)
 
 
 async def _wait_for_planning(client: Client) -> None:

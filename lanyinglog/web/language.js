@@ -41,7 +41,7 @@ const STATES = new Map(Object.entries({
   serving: t`serving`, degraded: t`degraded`, "not ready": t`not ready`,
   queued: t`queued`, scheduled: t`scheduled`, sending: t`sending`, paused: t`paused`, done: t`done`, cancelled: t`cancelled`,
   delivered: t`delivered`, opened: t`opened`, skipped: t`skipped`, failed: t`failed`, expired: t`expired`, retried: t`retried`, held: t`held`,
-  sent: t`sent`, waiting: t`waiting`, trial: t`trial`,
+  sent: t`sent`, waiting: t`waiting`, trial: t`trial`, withdrawn: t`withdrawn`,
 }))
 /** Translates a role, state or outcome that a node has named. */
 export const stateName = (state) => STATES.get(state) ?? state

@@ -10,6 +10,7 @@ export const reasons = {
   "cap_reached": "已达到 {category} 的频次上限（{cap}）",
   "seen": "该用户已在应用内看过",
   "replaced": "已被 {id} 取代",
+  "withdrawn": "通知已撤回",
   "cancelled": "群发已取消",
   "left_audience": "该用户已离开受众 {audience}",
   "not_in_audience": "该用户不在受众 {audience} 中",

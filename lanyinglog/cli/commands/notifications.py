@@ -1,4 +1,4 @@
-"""The commands ``notify``, ``why`` and ``category``."""
+"""The commands ``notify``, ``withdraw``, ``why`` and ``category``."""
 
 from __future__ import annotations
 
@@ -53,6 +53,20 @@ def notify(user: str, once: str | None, client: Client, form: str, **fields: Any
     for mistake in mistakes:
         output.warn(mistake, form=form)
     summary = f"stored notification {id}; follow it with: {command('why', user, id)}"
+    output.print_result({"id": id, "user": user}, summary, form=form)
+
+
+@click.command(cls=Command)
+@USER
+@click.argument("id", metavar="ID")
+@with_client()
+def withdraw(user: str, id: str, client: Client, form: str) -> None:
+    """Take the notification ID back from USER. It leaves the inbox, and wakes no more devices.
+
+    A device that has been woken already keeps it. An ID that USER does not have is no error.
+    """
+    client.withdraw(user, id)
+    summary = f"stored the withdrawal of {id}; follow it with: {command('why', user, id)}"
     output.print_result({"id": id, "user": user}, summary, form=form)
 
 

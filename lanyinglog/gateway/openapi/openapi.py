@@ -96,8 +96,9 @@ _ONE_CONTENT = _exactly_one(_has("value", _CONTENT), _has("value_b64"))
 _CLOSED = {"additionalProperties": False}
 _DELETION = {"$ref": "#/components/schemas/MessageDeletion"}
 _NOTIFY = {"$ref": "#/components/schemas/Notify"}
+_WITHDRAW = {"$ref": "#/components/schemas/Withdraw"}
 _MEMBERSHIP = {"$ref": "#/components/schemas/MembershipChange"}
-_ITEM_KINDS = (_MESSAGE, _CHANGE, _NOTIFY, _MEMBERSHIP, _DELETION)
+_ITEM_KINDS = (_MESSAGE, _CHANGE, _NOTIFY, _MEMBERSHIP, _DELETION, _WITHDRAW)
 _ITEMS = array_of({"$ref": "#/components/schemas/BatchItem"}) | {"maxItems": BATCH_MESSAGES_MAX}
 _BATCH = _ITEMS | {"minItems": 1}
 _CONDITION = {"$ref": "#/components/schemas/Condition"}
@@ -113,6 +114,7 @@ SCHEMAS: Mapping[str, Any] = {
     "MessageDeletion": object_of({"topic": TOPIC_SCHEMA, "seq": {**COUNT, "minimum": 1}, "delete": {"const": True}})
     | _CLOSED,
     "Notify": object_of({"notify": {"$ref": "#/components/schemas/Notification"}}) | _CLOSED,
+    "Withdraw": object_of({"withdraw": {"$ref": "#/components/schemas/Withdrawal"}}) | _CLOSED,
     "Condition": {
         "type": "object",
         "description": "Either table and key with seq or etag, or filter with last_seq or after.",

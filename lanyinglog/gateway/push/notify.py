@@ -1,4 +1,4 @@
-"""The routes for an application's servers and its operators: notify a user, set categories, and see the results."""
+"""The routes for an application's servers and its operators: notify, withdraw, set categories, and see the results."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from lanyinglog.format.notifications import (
     check_id,
     notification_id,
     user_key,
+    withdrawal,
 )
 from lanyinglog.gateway.dashboard.push_overview import new_push_overview
 from lanyinglog.gateway.http.responses import JSON, Response, as_json
 from lanyinglog.gateway.push.inbox import ID_SCHEMA
-from lanyinglog.gateway.push.local_log import push_of
+from lanyinglog.gateway.push.local_log import LocalLog, push_of
 from lanyinglog.gateway.reads.freshness import MAIN_MIN_SEQ
 from lanyinglog.gateway.routing.json_body import read_object
 from lanyinglog.gateway.routing.parameters import Parameter
@@ -59,6 +60,22 @@ async def _notify(request: Request) -> Response:
         await push_of(request).check_category(notification.category)
     stored = await store_items(request, [(*message, {})], began)
     return as_json({"id": notification_id(stored["timestamp"]), **stored})
+
+
+async def _withdraw(request: Request) -> Response:
+    """Take a notification back from a user. It leaves the inbox, and wakes no more devices. An id that the user does
+    not have is no error, but a broadcast's is. It needs the right to publish to $push.notify.
+    """
+    from lanyinglog.client.push.withdrawals import check_not_broadcast  # most nodes never need it
+
+    began = time.monotonic()
+    request.check_publish([NOTIFY_TOPIC])
+    fields = await read_object(request, ("user", "id"))
+    if fields.keys() != {"user", "id"}:
+        raise BadRequest('a withdrawal is like {"user": "anna", "id": "18f4c1a2b3d4e5f6"}')
+    message = withdrawal(fields["user"], fields["id"])
+    await check_not_broadcast(LocalLog(request), fields["id"])
+    return as_json(await store_items(request, [(*message, {})], began))
 
 
 async def _why(request: Request) -> Response:
@@ -125,6 +142,17 @@ ROUTES = (
         {JSON: "Notified"},
         tag=Tag.NOTIFICATIONS,
         operation_id="notifyUser",  # in Java, every object has a final method `notify`
+    ),
+    Route(
+        "POST",
+        "/v1/push/withdraw",
+        Rule.BY_NAME,
+        _withdraw,
+        _ONCE,
+        {JSON: "Withdrawal"},
+        {JSON: "Stored"},
+        tag=Tag.NOTIFICATIONS,
+        operation_id="withdrawNotification",
     ),
     Route(
         "GET",

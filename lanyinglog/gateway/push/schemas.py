@@ -131,6 +131,7 @@ SCHEMAS: Mapping[str, Any] = {
         wake_after=SECONDS,
     ),
     "Notified": {"allOf": [{"$ref": "#/components/schemas/Stored"}, object_of({"id": ID_SCHEMA})]},
+    "Withdrawal": body_of({"user": USER_SCHEMA, "id": ID_SCHEMA}),
     "Findings": object_of({"findings": array_of(ANY_OBJECT)}),
     "Providers": object_of({"providers": _TEXTS}),
     "NotificationId": object_of({"id": ID_SCHEMA}, warnings=array_of(TEXT), coded_warnings=array_of(CODED)),

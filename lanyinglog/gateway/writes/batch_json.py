@@ -1,7 +1,7 @@
 """The JSON of an atomic batch, for ``POST /v1/messages`` and for a worker's transaction.
 
     {"messages": [a message, a put, a delete, {"table", "key", "increment", "min"}, {"topic", "seq", "delete"},
-                  {"room", "user", "role" or "remove"} or {"notify": ...}, ...],
+                  {"room", "user", "role" or "remove"}, {"notify": ...} or {"withdraw": ...}, ...],
      "conditions": [{"table", "key", "seq" or "etag"} or {"filter", "last_seq" or "after"}, ...]}
 
 A number counts in the log as it is. An ``etag`` and an ``after`` also have the era of their seq. Their fields differ
@@ -20,7 +20,7 @@ from lanyinglog.format.conditions import CONDITIONS_MAX, TOO_MANY_CONDITIONS, Co
 from lanyinglog.format.deletions import deletion
 from lanyinglog.format.increments import Increment
 from lanyinglog.format.json_lines import from_row
-from lanyinglog.format.notifications import Notification
+from lanyinglog.format.notifications import Notification, withdrawal
 from lanyinglog.format.positions import names_logs, parse_positions
 from lanyinglog.format.routes import MAIN, Routes
 from lanyinglog.format.topics import check_filter, refuse_mqtt_wildcards
@@ -129,6 +129,8 @@ def _item(row: object, position: int) -> Item:
             return parse_change(row)
         if isinstance(row, dict) and "notify" in row:
             return _notification(row)
+        if isinstance(row, dict) and "withdraw" in row:
+            return _withdrawal(row)
         if isinstance(row, dict) and "delete" in row:
             return _deletion(row)
         parsed = from_row(row)
@@ -158,6 +160,16 @@ def _notification(row: Mapping[str, Any]) -> Item:
         return *Notification.from_json(fields, strict=True).message_for(user), {}
     except BadRequest as error:
         raise ValueError(error.message) from error
+
+
+def _withdrawal(row: Mapping[str, Any]) -> Item:
+    match row:
+        case {"withdraw": {"user": user, "id": id, **others}} if len(row) == 1 and not others:
+            try:
+                return *withdrawal(user, id), {}
+            except BadRequest as error:
+                raise ValueError(error.message) from error
+    raise ValueError('a withdrawal is like {"withdraw": {"user": "anna", "id": "18f4c1a2b3d4e5f6"}}')
 
 
 def _condition(row: object, position: int, routes: Routes) -> Condition:

@@ -31,7 +31,7 @@ from lanyinglog.format.batch import MESSAGE_BYTES_MAX, RUNS_MAX, check_run_count
 from lanyinglog.format.conditions import Condition, Requirement
 from lanyinglog.format.deletions import deletion
 from lanyinglog.format.json_lines import from_line, utc_time
-from lanyinglog.format.notifications import NOTIFY_TOPIC, notification_id
+from lanyinglog.format.notifications import NOTIFY_TOPIC, is_withdrawal, notification_id
 from lanyinglog.format.per_log import MAIN
 from lanyinglog.format.positions import LOG_PATTERN
 from lanyinglog.format.results import Stored
@@ -47,6 +47,7 @@ from lanyinglog.gateway.writes.batch_json import JSON_BYTES_MAX
 from lanyinglog.gateway.writes.idempotent import IdempotentPublisher, size_of
 from lanyinglog.gateway.writes.trace_context import Item, context_of, traced
 from lanyinglog.net.loop_budget import yield_if_spent
+from lanyinglog.push.rows import MALFORMED, parse_object
 from lanyinglog.text.text_files import LineRecoder, NotText
 from lanyinglog.wire.groups import DELAY_S_MAX
 
@@ -147,8 +148,8 @@ async def delete_message(request: Request) -> Response:
 
 async def messages(request: Request) -> Response:
     """Publish messages as JSON. An object is one message, an array is an atomic batch, and NDJSON is a stream.
-    A batch may also delete messages, put and delete rows, change the members of rooms, and notify users.
-    As an object with messages, it may have conditions.
+    A batch may also delete messages, put and delete rows, change the members of rooms, notify users, and withdraw
+    notifications. As an object with messages, it may have conditions.
     """
     began = time.monotonic()
     request.refuse_headers("a batch has its conditions in the body", "If-Match")
@@ -180,10 +181,19 @@ async def messages(request: Request) -> Response:
 
 def notification_ids(items: Sequence[Item], timestamp: int | None) -> dict[str, list[str]]:
     """The field of a response that has the ids of the notifications among ``items``, if the batch is stored."""
-    positions = [position for position, item in enumerate(items) if item[0] == NOTIFY_TOPIC]
+    positions = [position for position, item in enumerate(items) if _is_notification(item)]
     if not timestamp or not positions:
         return {}
     return {"notifications": [notification_id(timestamp + position) for position in positions]}
+
+
+def _is_notification(item: Item) -> bool:
+    if item[0] != NOTIFY_TOPIC:
+        return False
+    if b'"withdraw"' in item[1]:  # so that a batch of notifications is not parsed again
+        with suppress(*MALFORMED):
+            return not is_withdrawal(parse_object(item[1]))
+    return True
 
 
 async def store_items(

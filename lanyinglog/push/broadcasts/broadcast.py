@@ -175,7 +175,9 @@ def _variant(shared: Mapping[str, Any], own: Mapping[str, Any]) -> Notification:
     fields = {**shared, **own}
     if own.get("title") and "args" not in own and fields.get("template") is None:
         fields["args"] = None
-    return Notification.from_json(fields, strict=True)
+    variant = Notification.from_json(fields, strict=True)
+    variant._check_new()
+    return variant
 
 
 def _own_fields(variant: object) -> dict[str, Any]:

@@ -27,6 +27,7 @@ class CommandType(StrEnum):
     REPORT = "report"
     RECORD = "record"
     WAKE = "wake"
+    TIMER = "timer"
     EXPIRE = "expire"
     EXPIRE_TOKEN = "expire_token"
     FORGET = "forget"

@@ -14,7 +14,7 @@ from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.rules import HELD, SEEN
 from lanyinglog.push.reasons import coded
 
-WAITING, QUEUED = "waiting", "queued"
+WAITING, QUEUED, WITHDRAWN = "waiting", "queued", "withdrawn"
 CAP_CHECK = "for the check of its cap"
 """The reason of the step with which the planner passes a notification to the limiter. A decision replaces it."""
 CONFIRMED = "confirmed in the app"
@@ -77,6 +77,9 @@ class Explanation:
         if first.status == WAITING and [step.reason for step in later] == [CONFIRMED]:
             return f"{CONFIRMED} at {local_time(later[0].at, self.zone):%H:%M}; no device was woken"
         statuses = Counter(step.status for step in self.steps)
+        if first.status in (WAITING, HELD) and statuses.keys() - {WAITING, HELD} == {WITHDRAWN}:
+            at = next(step.at for step in self.steps if step.status == WITHDRAWN)
+            return f"{WITHDRAWN} at {local_time(at, self.zone):%H:%M}; no device was woken"
         phrases = [
             self._phrase(step, statuses[ReceiptStatus.SENT])
             for step in self.steps
@@ -93,7 +96,7 @@ class Explanation:
             return f"sent to {count_of(sent, 'device')}"
         if step.status == WAITING and step is not self.steps[-1]:
             return f"waited {step.reason}"
-        if step.status in _FROM_APPS:
+        if step.status in (*_FROM_APPS, WITHDRAWN):
             return f"{step.status} {local_time(step.at, self.zone):%H:%M}" + (f", {step.reason}" if step.reason else "")
         if step.status in (WAITING, HELD, QUEUED):
             return f"{step.status} {step.reason}"

@@ -21,7 +21,7 @@ DEVICE_DIGITS = 8
 
 
 class Step(NamedTuple):
-    """One event in the life of a notification. ``status`` is a receipt's, or waiting, held or queued.
+    """One event in the life of a notification. ``status`` is a receipt's, or waiting, held, queued or withdrawn.
 
     ``device`` is the start of a device's id.
     """

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import IntFlag
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 from urllib.parse import unquote
 
 import msgspec
@@ -22,13 +22,14 @@ from lanyinglog.push.names import INBOX_TABLE
 from lanyinglog.push.notifications.languages import best_language
 from lanyinglog.push.notifications.templates import Template
 from lanyinglog.push.rows import MALFORMED, NotificationId, Seconds, decode_row, parse_row
-from lanyinglog.push.timers import set_timer
+from lanyinglog.push.timers import TimerKey, due_at, set_timer
 from lanyinglog.push.transaction import Changes, deletion
 
 INBOX_MAX = 100
 INBOX_AGE_S_MAX = 30 * 86_400
 MARKS_MAX = 2 * INBOX_MAX
 """For a user's own notifications, and as many broadcasts."""
+TIMERS_MAX = INBOX_MAX
 AUDIENCE_PREFIX = "@"
 _TRANSLATED = ("title", "body", "actions")
 _SHOWN = ("title", "body", "url", "data", "category", "collapse", "image", "actions", "providers")
@@ -137,13 +138,22 @@ def _in_all_languages(notification: Notification, template: Template | None) -> 
     return default | {"languages": languages}
 
 
+class ListedTimer(NamedTuple):
+    """The row ``key`` of ``table`` is a timer that holds the notification ``id``."""
+
+    id: NotificationId
+    table: str
+    key: TimerKey
+
+
 class InboxIndex(msgspec.Struct):
     """What the planner needs to know of a user's inbox, without a scan.
 
     ``ids`` are those of the user's own rows, oldest first. ``collapse`` has the newest id for each collapse key.
     ``waits`` has, for each key whose newest waits for the app, the first id of that wait and when it was planned.
     ``expiry`` is the time of the timer that removes old rows. ``first`` is the first id since the user was last
-    forgotten.
+    forgotten. ``withdrawn`` has the newest id for each collapse key whose newest was withdrawn. ``timers`` are those
+    that a withdrawal fires (`withdrawals`).
     """
 
     ids: list[str] = msgspec.field(default_factory=list)
@@ -152,14 +162,17 @@ class InboxIndex(msgspec.Struct):
     expiry: Seconds = 0.0
     first: str | None = None
     waits: dict[str, tuple[NotificationId, Seconds]] = msgspec.field(default_factory=dict)
+    withdrawn: dict[str, NotificationId] = msgspec.field(default_factory=dict)
+    timers: list[ListedTimer] = msgspec.field(default_factory=list)
 
     def __post_init__(self) -> None:
         check_ids([*self.ids, *self.collapse.values(), *self.marks])
 
     def to_json(self) -> dict[str, Any]:
         row = msgspec.structs.asdict(self)
-        if not self.waits:
-            del row["waits"]
+        for name in ("waits", "withdrawn", "timers"):
+            if not row[name]:
+                del row[name]
         return row
 
     def is_read(self, id: str) -> bool:
@@ -178,7 +191,8 @@ class InboxIndex(msgspec.Struct):
 
     def successor(self, id: str, notification: Notification) -> str | None:
         """The newer notification that has replaced ``id`` by its collapse key, if any."""
-        newest = self.collapse.get(notification.collapse or "", id)
+        key = notification.collapse or ""
+        newest = self.collapse.get(key) or self.withdrawn.get(key, id)
         return newest if newest > id else None
 
     def add(self, id: str, collapse: str | None) -> list[str]:
@@ -189,6 +203,7 @@ class InboxIndex(msgspec.Struct):
         self.first = min(self.first or id, id)
         if collapse is not None:
             self.collapse[collapse] = id
+            self.withdrawn.pop(collapse, None)
         excess = self.ids[:-INBOX_MAX]
         self.remove(excess)
         return gone + excess
@@ -202,6 +217,25 @@ class InboxIndex(msgspec.Struct):
             self.ids = [id for id in self.ids if id not in gone]
             self.collapse = {key: id for key, id in self.collapse.items() if id not in gone}
             self.waits = {key: wait for key, wait in self.waits.items() if key in self.collapse}
+
+    def withdraw(self, id: str) -> None:
+        """Removes ``id`` from the index. What it has replaced stays replaced, or that would wake a device instead."""
+        for key, newest in self.collapse.items():
+            if newest == id:
+                self.withdrawn[key] = id
+        if len(self.withdrawn) > INBOX_MAX:
+            del self.withdrawn[next(iter(self.withdrawn))]
+        self.remove([id])
+
+    def take_timers(self, id: str) -> list[ListedTimer]:
+        """Removes the timers of the notification ``id`` from the list, and returns them."""
+        taken = [timer for timer in self.timers if timer.id == id]
+        self.timers = [timer for timer in self.timers if timer.id != id]
+        return taken
+
+    def trim_timers(self, now: float) -> None:
+        """Drops the timers that are due, and all but the newest `TIMERS_MAX`."""
+        self.timers = [timer for timer in self.timers if due_at(timer.key) > now][-TIMERS_MAX:]
 
     def end_waits(self, read: str) -> bool:
         """Ends the waits of which the notification ``read`` may be a replaced update. Returns whether there were any.

@@ -9,7 +9,16 @@ from typing import Protocol
 from lanyinglog.format.notifications import Notification
 from lanyinglog.format.tables import Row
 from lanyinglog.push.audiences import member_key
-from lanyinglog.push.names import MEMBERS_TABLE, SETUP_TABLE, cancel_key, category_keys, replaced_key, template_key
+from lanyinglog.push.names import (
+    MEMBERS_TABLE,
+    SETUP_TABLE,
+    WITHDRAWN_TABLE,
+    cancel_key,
+    category_keys,
+    replaced_key,
+    template_key,
+    withdrawn_key,
+)
 
 RowsByTable = Mapping[str, Mapping[str, Row]]
 """For each table, the rows that were found, by key. It has an empty mapping for any other table."""
@@ -41,6 +50,10 @@ class RowKeys(defaultdict[str, set[str]]):
             self[SETUP_TABLE].add(cancel_key(broadcast_id))
             if notification.collapse is not None:
                 self[SETUP_TABLE].add(replaced_key(broadcast_id))
+
+    def add_withdrawals(self, id: str, users: Iterable[str]) -> None:
+        """Adds the rows that say whether the notification ``id`` has been withdrawn from ``users``."""
+        self[WITHDRAWN_TABLE].update(withdrawn_key(user, id) for user in users)
 
     def add_members(self, audience: str | None, users: Iterable[str]) -> None:
         if audience is not None:

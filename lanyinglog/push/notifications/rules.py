@@ -12,7 +12,7 @@ from typing import NamedTuple
 from lanyinglog.format.notifications import Notification, check_id
 from lanyinglog.format.tables import Row
 from lanyinglog.push.audiences import member_key
-from lanyinglog.push.names import cancel_key, replaced_key
+from lanyinglog.push.names import cancel_key, replaced_key, withdrawn_key
 from lanyinglog.push.notifications.categories import Cap, Category
 from lanyinglog.push.notifications.inbox import InboxIndex
 from lanyinglog.push.notifications.profiles import Device, Preferences, Profile
@@ -22,6 +22,7 @@ from lanyinglog.push.rows import clip, parse_row
 from lanyinglog.push.transaction import Changes
 
 SEEN = "the user has seen it in the app"
+WAS_WITHDRAWN = "it was withdrawn"
 HELD = "held"
 UNSET_CATEGORY = "unset_category"
 """The outcome that is counted, beside ``skipped``, when strict categories refuse a notification."""
@@ -144,6 +145,13 @@ def has_left(members: Mapping[str, Row], audience: str | None, user: str) -> Obj
     if audience is None or member_key(audience, user) in members:
         return None
     return skipped(f"the user has left the audience {audience}")
+
+
+def is_withdrawn(withdrawn: Mapping[str, Row], user: str, id: str) -> Objection | None:
+    """Returns an objection if the rows ``withdrawn`` have the withdrawal of ``id`` from ``user``."""
+    if withdrawn and withdrawn_key(user, id) in withdrawn:  # usually none was found, and the hash is not needed
+        return skipped(WAS_WITHDRAWN)
+    return None
 
 
 def is_cancelled(setup: Mapping[str, Row], id: str) -> Objection | None:

@@ -55,8 +55,12 @@ class Wake(msgspec.Struct, frozen=True, omit_defaults=True):
         return wake
 
 
-def wake_users(changes: Changes, wake: Wake, *, at: float | None = None) -> None:
-    """Sends ``wake``, which may have any number of users, to the limiter: now, or at the time ``at``."""
+def wake_users(changes: Changes, wake: Wake, *, at: float | None = None) -> dict[str, str]:
+    """Sends ``wake``, which may have any number of users, to the limiter: now, or at the time ``at``.
+
+    With ``at``, it returns the key of each user's timer.
+    """
+    timers: dict[str, str] = {}
     by_shard: dict[bytes, list[str]] = {}
     for user in wake.users:
         by_shard.setdefault(shard_key(user), []).append(user)
@@ -69,7 +73,8 @@ def wake_users(changes: Changes, wake: Wake, *, at: float | None = None) -> None
             if at is None:
                 changes.add(message)
             else:
-                set_timer(changes, at, message)
+                timers |= dict.fromkeys(part.users, set_timer(changes, at, message))
+    return timers
 
 
 def counts_deletion(user: str) -> PushMessage:

@@ -12,8 +12,7 @@ from lanyinglog.push.notifications.receipts import ReceiptStatus
 from lanyinglog.push.notifications.send_jobs import SendJob, Target
 from lanyinglog.push.providers.base import PushContent, Recipient, SendResult, Verdict
 from lanyinglog.push.providers.overrides import combined
-from lanyinglog.push.sending.reports import report, report_held
-from lanyinglog.push.timers import set_timer
+from lanyinglog.push.sending.reports import postpone, report, report_held
 from lanyinglog.push.transaction import Changes
 
 BACKOFF_S_MIN = 2.0
@@ -153,7 +152,7 @@ def settle(
                 retries.setdefault((attempt, int(math.log(delay_s, 4))), []).append((now + delay_s, target))
         changes.counts[job.provider, word] += 1
     for renews_at, targets in held.items():
-        set_timer(changes, renews_at, structs.replace(job, targets=tuple(targets), delayed=True).message())
+        postpone(changes, structs.replace(job, targets=tuple(targets)), until=renews_at, now=now)
     for (attempt, _), group in retries.items():
-        again = structs.replace(job, targets=tuple(target for _, target in group), attempt=attempt, delayed=True)
-        set_timer(changes, max(at for at, _ in group), again.message())
+        again = structs.replace(job, targets=tuple(target for _, target in group), attempt=attempt)
+        postpone(changes, again, until=max(at for at, _ in group), now=now)

@@ -20,8 +20,7 @@ from lanyinglog.push.notifications.rules import Objection
 from lanyinglog.push.notifications.send_jobs import SendJob, Target
 from lanyinglog.push.providers.catalog import FIXED_NAMES
 from lanyinglog.push.providers.kinds import kind_key, named_kind
-from lanyinglog.push.sending.reports import report
-from lanyinglog.push.timers import set_timer
+from lanyinglog.push.sending.reports import postpone, report
 from lanyinglog.push.transaction import Changes
 
 STREAM_S = 60.0
@@ -34,6 +33,8 @@ def keys_to_recheck(jobs: Sequence[SendJob]) -> RowKeys:
         users, user_rows = {target.user for target in job.targets}, keys[names.USERS_TABLE]
         keys.add_rules(job.notification, broadcast_id=job.id if job.broadcast else None)
         keys.add_members(job.audience, users)
+        if not job.broadcast:
+            keys.add_withdrawals(job.id, users)
         if job.provider not in FIXED_NAMES:
             keys[names.SETUP_TABLE].add(kind_key(job.provider))
         keys[names.TOKENS_TABLE].update(*(owner_keys(job.provider, target.token) for target in job.targets))
@@ -59,6 +60,7 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
     profiles = {target.user: shared_profile_of(users.get(names.profile_key(target.user))) for target in job.targets}
     objections = {
         user: cancelled
+        or rules.is_withdrawn(rows[names.WITHDRAWN_TABLE], user, job.id)
         or rules.has_left(rows[names.MEMBERS_TABLE], job.audience, user)
         or rules.objection_to(profile.preferences, category, is_broadcast=job.broadcast, expires_at=expires_at, now=now)
         or _is_outdated(job, user, category, rows, now)
@@ -87,7 +89,7 @@ def rechecked(job: SendJob, rows: RowsByTable, changes: Changes, now: float) -> 
         else:
             report(changes, job, target, ReceiptStatus(objection.status), objection.reason, now)
     for until, targets in held.items():
-        set_timer(changes, until, structs.replace(job, targets=tuple(targets), delayed=True).message())
+        postpone(changes, structs.replace(job, targets=tuple(targets)), until=until, now=now)
     return job if tuple(kept) == job.targets else structs.replace(job, targets=tuple(kept))
 
 

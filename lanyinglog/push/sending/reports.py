@@ -1,4 +1,4 @@
-"""What a sender commits about one device: its receipt, and the commands that follow from it."""
+"""What a sender commits about a device: its receipt or its timer, and the commands that follow from that."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from msgspec import structs
 from lanyinglog.push.notifications.commands import CommandType, command, record
 from lanyinglog.push.notifications.receipts import Receipt, ReceiptStatus
 from lanyinglog.push.notifications.send_jobs import SendJob, Target
+from lanyinglog.push.notifications.withdrawals import report_timer
 from lanyinglog.push.providers.base import SendResult
 from lanyinglog.push.quotas import QuotaWait
 from lanyinglog.push.rows import clip
+from lanyinglog.push.timers import set_timer
 from lanyinglog.push.transaction import Changes
 
 
@@ -40,6 +42,14 @@ def report(
         kind = CommandType.UNREGISTER if device == "remove" else CommandType.SUSPEND
         fields = {"device": target.device, "registered": target.registered, "reason": clip(reason or "")}
         changes.add(command(kind, target.user, settings=settings, **fields))
+
+
+def postpone(changes: Changes, job: SendJob, *, until: float, now: float) -> None:
+    """Sets a timer that publishes ``job`` again, as a delayed one, and lets a withdrawal find that timer."""
+    key = set_timer(changes, until, structs.replace(job, delayed=True).message())
+    if not job.broadcast:
+        for user in sorted({target.user for target in job.targets}):
+            report_timer(changes, user, job.id, key, wait_s=until - now)
 
 
 def report_held(changes: Changes, job: SendJob, target: Target, result: SendResult, now: float) -> None:
