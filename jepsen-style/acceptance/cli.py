@@ -38,6 +38,7 @@ CHECKS = (
     "disk_loss",
     "restart_time",
     "table_survival",
+    "erasure",
     "roundtrip",
     "edge_access",
     "log_isolation",

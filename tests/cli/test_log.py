@@ -134,6 +134,7 @@ USERS = {
     "receipts kept longer": (info_of({**PUSH, "$push.receipts": 900}), 900 + LATER_S, "erases the data"),
     "receipts kept for ever": (info_of({**PUSH, "$push.receipts": None}), None, "--topics '$push.receipts' --max"),
     "one rule is missing": (info_of({"$push.>": 100}), None, "one: lanyinglog log set --topics '$table.push.>' --max"),
+    "no rule can be set": (info_of(max_messages=5), None, "no rule gives an age to $push.> and $table.push.>"),
     "only the log's age": (info_of(max_age_s=10**6), 10**6 + ERASURE_S, "erases the data"),
     "the log's age is shorter": (info_of(PUSH, max_age_s=150), 150 + ERASURE_S, "erases the data"),
     "only the log's age is held": (info_of(PUSH, max_age_s=300, **HELD), 200 + LATER_S, "erases the data"),
@@ -173,5 +174,5 @@ def test_a_time_of_erasure_is_given_only_if_it_can_be_kept(info: dict, seconds: 
 
 
 def test_a_purge_of_nothing_says_so(cluster: Cluster) -> None:
-    done = run("log", "purge", "nobody.>", "--server", cluster.server)
+    done = run("log", "purge", "nobody.>", "--yes", "--server", cluster.server)
     assert (done.code, done.err) == (0, "lanyinglog: no topic with messages matches nobody.>\n")

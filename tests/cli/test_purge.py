@@ -1,10 +1,13 @@
 """``log purge`` and the copies of its messages: dead letters, and retained MQTT messages."""
 
+import io
+
 from support.cli_process import run
 from support.waiting import until
 
 import lanyinglog.sync
-from lanyinglog.errors import LanyingError
+from lanyinglog.cli.program import run as run_here
+from lanyinglog.errors import LanyingError, Unavailable
 
 
 def rejected(client, group, messages):
@@ -84,3 +87,19 @@ def test_a_dead_letter_can_be_redriven_after_its_topic_has_got_a_log(cluster):
         main.ask("letters_redrive", group="moved")
         with main.work("moved") as jobs:
             assert jobs.next_job(60).text == "an order"
+
+
+def test_a_listing_that_times_out_only_costs_the_question_its_numbers(cluster, monkeypatch, capsys):
+    def time_out(*_, **__):
+        raise Unavailable("no node has answered")
+
+    words = ["log", "purge", "slow.*.anna", "--server", cluster.server]
+    with lanyinglog.sync.connect(cluster.server, timeout=60) as client:
+        client.publish("slow.7b.anna", "her address")
+        until(lambda: "Permanently purge 1 message of 1 topic from main" in run(*words).err)
+        monkeypatch.setattr(lanyinglog.sync.Client, "topics", time_out)
+        monkeypatch.setattr("sys.stdin", io.StringIO())
+        assert run_here(words) == 2
+        assert "Permanently purge the messages of slow.*.anna from main" in capsys.readouterr().err
+        assert run_here([*words, "--yes"]) == 0
+        assert client.history("slow.>").messages == []

@@ -166,13 +166,23 @@ def test_limits_of_retention_are_set_and_lifted(guide: Guide) -> None:
 
 @follows("erasure.md")
 def test_a_person_is_erased(guide: Guide) -> None:
-    client = guide.start_node(NO_PUSHER)
+    client = guide.start_node()
     guide.run("--max-age")
     rules = {rule["topics"]: rule["max_age_s"] for rule in client.log_info()["rules"]}
     assert rules["$table.profiles"] == rules["$dead.>"] == 28 * 86_400
-    client.publish("user.anna.chat", "her address")
-    guide.run("log purge", {"ESCAPED.>'": "anna.>' --yes"})
-    assert b"her address" not in Path("my-cluster/n1/data/main/data.mdb").read_bytes()
+
+    client.rooms.add("7b", ["anna", "ben"])
+    for title in ("anna in 7b", "cleo in 7b"):
+        client.notify("ben", title)
+    until(lambda: len(client.push.inbox("ben")) == 2)
+    exec(guide.take("def withdraw_previews"), defined := {})
+    defined["withdraw_previews"](client, "anna")
+    until(lambda: [entry.notification.title for entry in client.push.inbox("ben")] == ["cleo in 7b"])
+
+    *_, review = client.publish_batch([(to, "her address") for to in ("user.anna.a", "room.7b.chat.anna", "reviews")])
+    guide.run("log purge", {"ESCAPED.>'": "anna.>' --yes", "chat.ESCAPED'": "chat.anna' --yes"})
+    guide.run("delete reviews", {"SEQ": f"{review.seq} --yes"})
+    assert client.history(">").messages == []
 
 
 @follows("backup.md")
