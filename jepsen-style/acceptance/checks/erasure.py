@@ -2,7 +2,7 @@
 
 She has lines in a room, one with a dead letter and one with a preview in another member's inbox, and a review, a
 device, notifications, rows and orders. All that is in compressed blocks when she asks to be erased. After the guide's
-steps, the clocks of the nodes and the pusher move to the time that the commands have named.
+steps, the clocks of the nodes and the pusher move towards the time that the commands have named, and not beyond it.
 """
 
 from __future__ import annotations
@@ -40,6 +40,10 @@ MESSAGES = ("rejected line", "review", "own message")
 EXPIRING = ("previewed line", "device token", "notification", "delayed notification", "old row", "row", "own row")
 TOPICS = (">", "$dead.>", "$push.>", "$sys.>", "$table.push.>", "$table.profiles", "$table.carts")
 WAIT_S = 60
+_STEPS = ((900, 5), (600, 5), (300, 5), (0, 2 * WAIT_S))
+"""The seconds before ``erased_by`` to which the clocks move, each with the time to wait there. A rule's watermark moves
+only once a minute, and further steps skip that pause.
+"""
 _ZSTD_FRAME = re.compile(re.escape(zstandard.FRAME_HEADER))
 _FRAME_BYTES_MAX = 1 << 20
 
@@ -61,8 +65,10 @@ def run(scale: Scale) -> dict[str, Any]:
             shop.require_erased(MESSAGES)
 
             ahead_s = int(erased_by - time.time())
-            _age(cluster, clock_file, ahead_s)
-            _wait_until(lambda: not shop.found_in(shop.messages()), "her data has not expired")
+            for early_s, wait_s in _STEPS:
+                _age(cluster, clock_file, ahead_s - early_s)
+                if shop.has_expired(within_s=wait_s):
+                    break
             shop.compact()
             shop.require_erased(shop.texts)
             shop.require_others_intact(kept)
@@ -191,9 +197,13 @@ class _Shop:
         return max(datetime.fromisoformat(result["erased_by"]).timestamp() for result in results)
 
     # ---------------------------------------------------------------------------------------------------- what is left
+    def has_expired(self, *, within_s: float) -> bool:
+        """Waits until no message has her data, and returns whether that happened in time."""
+        return _holds_soon(lambda: not self.found_in(message.payload for message in self._read(TOPICS)), within_s)
+
     def require_erased(self, kinds: Iterable[str]) -> None:
-        places = [("the log's messages", self.messages()), ("the log's rows", self._rows()), *self.files_by_node()]
-        for place, contents in places:
+        messages = [(f"{message.topic} at seq {message.seq}", [message.payload]) for message in self._read(TOPICS)]
+        for place, contents in (*messages, ("the rows", self._rows()), *self.files_by_node()):
             left = self.found_in(contents).intersection(kinds)
             require(not left, f"she is not erased from {place}: {', '.join(sorted(left))}")
 
@@ -202,10 +212,8 @@ class _Shop:
         require(self.kept_messages() == kept, "orders, or messages of others, have changed")
         require(list(client.rooms.members(ROOM)) == [FRIEND], "the room has the wrong members")
         require([row.key for row in client.table("profiles").scan()] == [FRIEND], "the wrong profiles are left")
-        require(
-            [entry.notification.title for entry in client.push.inbox(FRIEND)] == ["Shipped"],
-            "her friend's inbox is wrong",
-        )
+        titles = [entry.notification.title for entry in client.push.inbox(FRIEND)]
+        require(titles == ["Shipped"], f"her friend's inbox has {titles}")
 
     def found_in(self, contents: Iterable[bytes]) -> set[str]:
         """The kinds of her data that ``contents`` have, in plain or compressed form."""
@@ -214,9 +222,6 @@ class _Shop:
             found.update(kind for kind, text in self.texts.items() if text.encode() in content)
             found.update(self.found_in(_zstd_frames(content)))
         return found
-
-    def messages(self) -> list[bytes]:
-        return [message.payload for message in self._read(TOPICS)]
 
     def _read(self, filters: tuple[str, ...]) -> list[lanyinglog.Message]:
         with self._client.subscribe(filters, start="first", until="last", skip_expired=True) as messages:
@@ -244,8 +249,14 @@ def _zstd_frames(content: bytes) -> Iterator[bytes]:
             yield zstandard.ZstdDecompressor().decompressobj().decompress(frame)
 
 
-def _wait_until(holds: Callable[[], object], problem: str) -> None:
-    deadline = time.monotonic() + WAIT_S
+def _holds_soon(holds: Callable[[], object], within_s: float) -> bool:
+    deadline = time.monotonic() + within_s
     while not holds():
-        require(time.monotonic() < deadline, f"{problem} after {WAIT_S} s")
+        if time.monotonic() > deadline:
+            return False
         time.sleep(4 * POLL_S)
+    return True
+
+
+def _wait_until(holds: Callable[[], object], problem: str) -> None:
+    require(_holds_soon(holds, WAIT_S), f"{problem} after {WAIT_S} s")
