@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from support.cli_process import run
 from support.ports import free_port
+from support.waiting import until
 
 from lanyinglog import sync, topic_token
 
@@ -222,3 +223,13 @@ def test_an_import_names_and_counts_all_invalid_rows(server):
 def test_device_add_names_a_provider_that_no_pusher_has(server):
     [missing] = warnings(server, "device", "add", "gus", "fcm", "f" * 160)
     assert "no pusher has the provider fcm" in missing and "provider add fcm" in missing
+
+
+def test_a_withdrawn_notification_leaves_the_inbox_and_why_says_so(server):
+    id = run("notify", "ben", "Meet me at eight", "--wake-after", "1h", "--server", server).rows[0]["id"]
+    assert run("withdraw", "ben", id, "--server", server).rows == [{"id": id, "user": "ben"}]
+    with sync.connect(server) as client:
+        until(lambda: client.push.why("ben", id).summary, lambda summary: summary.startswith("withdrawn at"))
+        assert client.push.inbox("ben") == []
+    refused = run("notify", "ben", "--silent", "--collapse", "m1", "--server", server)
+    assert refused.code == 2 and "use withdraw" in refused.err

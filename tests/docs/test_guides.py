@@ -152,10 +152,13 @@ def test_the_dashboard_guides_token_lists_clients_as_the_empty_view_says(cluster
 
 
 def test_notifications_reach_the_inbox_and_are_confirmed(cluster, client, capsys):
-    program, sending, devices, inbox = blocks("notifications.md")
+    program, sending, withdrawing, devices, inbox = blocks("notifications.md")
     run_program(cluster, program)
     sent = run_connected(cluster, sending)
     until(lambda: sent["id"] in [entry.id for entry in client.push.inbox("anna")])
+    withdrawn = run_connected(cluster, withdrawing)["id"]
+    until(lambda: client.push.why("ben", withdrawn).summary, lambda summary: summary.startswith("withdrawn at"))
+    assert client.push.inbox("ben") == []
     run_connected(cluster, devices)
     assert " fcm " in capsys.readouterr().out
     assert client.push.devices("anna") == []

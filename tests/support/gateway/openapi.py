@@ -22,7 +22,7 @@ VALUES = {
     "min_seq": "1", "linearizable": "true", "category": "offers", "id": 16 * "1", "to": "first", "backoff": "1s,1m",
     "audience": "all", "webhook": "billing", "if_last_seq": "3", "If-Match": "*", "all": "true",
     "template": "shipped", "most": "1000",
-    "room": "7b", "user": "anna",
+    "room": "7b", "user": "anna", "seq": "1",
 }  # fmt: skip
 
 
