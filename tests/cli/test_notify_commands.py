@@ -232,4 +232,4 @@ def test_a_withdrawn_notification_leaves_the_inbox_and_why_says_so(server):
         until(lambda: client.push.why("ben", id).summary, lambda summary: summary.startswith("withdrawn at"))
         assert client.push.inbox("ben") == []
     refused = run("notify", "ben", "--silent", "--collapse", "m1", "--server", server)
-    assert refused.code == 2 and "use withdraw" in refused.err
+    assert refused.code == 1 and "use withdraw" in refused.err

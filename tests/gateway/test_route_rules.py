@@ -18,7 +18,7 @@ from lanyinglog.wire.fetch import MARK_MIN
 TABLES = dict.fromkeys(("table_read", "table_write"), (">", "push.rooms"))
 MORE_KEYS = {
     "watch": {"watch": True},
-    "names": {**TABLES, "publish": (">", "$push.notify"), "subscribe": (">",), "groups": (">",)},
+    "names": {**TABLES, "publish": (">", "$push.notify"), "subscribe": (">",), "groups": (">",), "delete": (">",)},
 }
 TOKENS = {"nothing", "web", "campaigns", "admin", *MORE_KEYS}
 STRANGERS = {

@@ -4,15 +4,15 @@ import json
 import time
 from contextlib import asynccontextmanager
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
-from gateway.push_port import PRIVATE, bearer, inbox_stream, push_port
+from gateway.push_port import bearer, inbox_stream, push_port
 from gateway.web_port import asked, request
 from support.gateway.openapi import DOCUMENT, _check
 
 import lanyinglog
-from lanyinglog.access.tokens import sign
 from lanyinglog.errors import BadRequest, Forbidden
 from lanyinglog.push import names
 from lanyinglog.push.timers import fire_tick, set_timer
@@ -88,15 +88,16 @@ async def test_only_a_key_that_may_notify_may_withdraw():
         callers = [(), *((bearer("ben", key),) for key in ("web", "wide", "campaigns", "server"))]
         statuses = [(await port.ask("POST withdraw", {"user": "ben", "id": ID}, *caller))[0] for caller in callers]
         assert statuses == [401, 403, 403, 403, 200]
-        connect, token = (
-            partial(lanyinglog.connect, port.service.client),
-            partial(sign, PRIVATE, cluster="twin", user="ben", life_s=600),
-        )
-        async with connect(token=token(key="web")) as app, connect(token=token(key="server")) as server:
-            with pytest.raises(Forbidden):
-                await app.withdraw("ben", ID)
-            await server.withdraw("ben", ID)  # although it may not read whether that is a broadcast
-        assert await port.client.count("$push.notify") == 2
+
+
+async def test_a_client_that_may_not_read_broadcasts_withdraws_and_asks_only_once(monkeypatch):
+    refuse = AsyncMock(side_effect=Forbidden("may not read table push.setup"))
+    monkeypatch.setattr(lanyinglog.Table, "get", refuse)
+    async with push_port() as port:
+        for _ in range(2):
+            await port.client.withdraw("ben", ID)
+        assert await first(port.client, "$push.notify", 2) == 2 * [{"user": "ben", "withdraw": ID}]
+    assert refuse.await_count == 1
 
 
 async def test_a_broadcast_and_a_delayed_notification_must_be_cancelled_instead():

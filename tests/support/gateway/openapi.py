@@ -22,11 +22,13 @@ VALUES = {
     "min_seq": "1", "linearizable": "true", "category": "offers", "id": 16 * "1", "to": "first", "backoff": "1s,1m",
     "audience": "all", "webhook": "billing", "if_last_seq": "3", "If-Match": "*", "all": "true",
     "template": "shipped", "most": "1000",
-    "room": "7b", "user": "anna", "seq": "1",
+    "room": "7b", "user": "anna",
 }  # fmt: skip
 
 
 def _values(path: str) -> dict[str, str]:
+    if path.endswith("/{seq}"):
+        return VALUES | {"topic": "a", "seq": "1"}
     return VALUES | (dict.fromkeys(("id", "after"), "0" * 32) if path.startswith("/v1/delayed") else {})
 
 
