@@ -420,6 +420,9 @@ console.log((await client.ask("rights")).user, annas === again, annas === token(
 
     read_only = guide.run("--no-push").out.decode().strip()
     assert (status_of_publish(token), status_of_publish(read_only)) == (200, 403)
+    guide.run("--delete")
+    client.rooms.add("7b", "anna", role="teacher")
+    guide.shell("lanyinglog key test web delete room.7b.chat.ben --user anna")
     guide.run("--messages 20")
     guide.run("key set anyone")
     guide.run("key revoke")
