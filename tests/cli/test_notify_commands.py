@@ -30,7 +30,7 @@ def test_erasing_a_mistyped_name_warns_or_is_refused(server):
     escaped = f"user.{topic_token('李娜')}"
     assert run("publish", f"{escaped}.chat", "hello", "--server", server).code == 0
     purged = run("log", "purge", "user.李娜.>", "--yes", "--server", server)
-    assert purged.code == 2 and "nothing was purged" in purged.err and "--format json" in purged.err
+    assert purged.code == 2 and "nothing was purged" in purged.err and f"{escaped}.>" in purged.err
     assert run("publish", "订单.a", "hello", "--server", server).code == 0
     for exact in (f"{escaped}.>", "订单.>"):
         assert run("log", "purge", exact, "--yes", "--server", server).code == 0

@@ -14,6 +14,7 @@ from support.cli_process import run
 from support.ports import free_port
 
 import lanyinglog.sync
+from lanyinglog import topic_token
 from lanyinglog.cli.commands import log, tables
 from lanyinglog.cli.program import run as run_here
 from lanyinglog.errors import Trimmed
@@ -134,14 +135,16 @@ def test_an_estimate_is_rounded_and_called_one():
     assert log._count({"topics": 99_831, "counts_exact": True}, "topics") == "99,831"
 
 
-def test_deleting_a_key_without_a_row_warns_and_names_the_escaped_one(cli):
-    escaped = "%E6%9D%8E%E5%A8%9C.addr"
+@pytest.mark.parametrize("user", ["李娜", "anna@example.com", "anna.li"])
+def test_deleting_a_key_without_a_row_warns_and_fails_if_the_escaped_one_has_a_row(cli, user):
+    escaped = f"{topic_token(user)}.addr"
     assert cli("table", "put", "addresses", escaped, "x").code == 0
-    missed = cli("table", "delete", "addresses", "李娜.addr")
-    assert (missed.code, missed.rows[0].keys()) == (0, {"table", "key", "seq", "timestamp"})
-    assert "had no key" in missed.err and escaped in missed.err
+    refused = cli("table", "delete", "addresses", f"{user}.addr")
+    assert refused.code == 2 and escaped in refused.err
     assert cli("table", "delete", "addresses", escaped).err == ""
-    assert "stays" not in cli("table", "delete", "addresses", "李娜.addr").err
+    missed = cli("table", "delete", "addresses", f"{user}.addr")
+    assert (missed.code, missed.rows[0].keys()) == (0, {"table", "key", "seq", "timestamp"})
+    assert "had no key" in missed.err
 
 
 def test_an_age_for_a_table_with_rows_needs_confirmation_also_without_a_terminal(cli):

@@ -254,15 +254,27 @@ async def test_a_member_lists_and_reads_the_deletions_of_a_room_until_the_remova
         await at.add("7b")
         topics = ("room.7b.chat.ben", "room.8a.chat.ben")
         await write(at.cluster, list(map(message, topics)))
-        await write(at.cluster, [deletion_in(topics[0], 3), deletion_in(topics[1], 4)])
+        seq = at.cluster.leader.service.reader.last_seq - 1
+        await write(at.cluster, [deletion_in(topics[0], seq), deletion_in(topics[1], seq + 1)])
         anna = await at.connect()
         await is_forbidden(anna, subscribe("$sys.deleted.room.8a.>"))
         reader = await anna.subscribe("$sys.deleted.room.7b.>", request=1)
-        assert [one.payload for one in await reader.messages(1)] == [b"3"]
+        assert [one.payload for one in await reader.messages(1)] == [b"%d" % seq]
         lister = await at.connect()
         listed = (await lister.ask(OperationRequest("topics"), 1, OperationReply)).answer["rows"]
         assert [row["topic"] for row in listed if row["topic"][0] == "$"] == ["$sys.deleted.room.7b.chat.ben"]
-        await at.remove("7b", deletion_in(topics[0], 3))
+        await at.remove("7b", deletion_in(topics[0], seq))
         while not isinstance(reply := (await anna.receive()).message, Error):
             assert reply.messages == 0
         assert reply.code == "forbidden"
+
+
+@pytest.mark.trio
+async def test_taking_delete_from_the_key_disconnects_its_users(autojump_clock):
+    async with school() as at:
+        await at.add("7b")
+        anna = await at.connect()
+        at.node.nursery.start_soon(at.node.context.authenticator.run)
+        await at.leader.context.authenticator.key_set("web", delete=[])
+        await anna.expect_error("bad_token", 0)
+        assert "allowed: nothing" in (await is_forbidden(await at.connect(), publish(deletion_in("room.7b.a")))).message

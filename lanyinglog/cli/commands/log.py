@@ -37,7 +37,8 @@ _COLUMNS = ("limit", "maximum", "current")
 _PREVIEW_TOPICS_MAX = 10_000
 """A purge counts at most this many topics for its question."""
 _PREVIEW_S = 3.0
-"""How long a purge looks at its topics before it goes on without knowing them."""
+"""How long a purge counts them. After that, it asks without numbers."""
+_SEARCH_MS = 100
 _TOPIC_COLUMNS = ("topic", "messages", "bytes", "last_seq", "last_time")
 
 
@@ -195,7 +196,7 @@ def purge(filter: str, yes: bool, connect: Connect, form: str) -> None:
         logs = Routes(client.logs()).logs_of([filter])
         is_empty = False
         if yes:
-            is_empty = _is_known_empty(connect, filter, logs)
+            is_empty = _is_known_empty(client, filter, logs)
         else:
             what = f"{_preview(connect, filter)} from {in_words(logs)}"
             output.confirm(f"Permanently purge {what}, with any dead letters and retained messages of those topics?")
@@ -219,14 +220,13 @@ def _preview(connect: Connect, filter: str) -> str:
     return what
 
 
-def _is_known_empty(connect: Connect, filter: str, logs: Sequence[str]) -> bool:
-    """Whether one short read of each of ``logs`` shows that ``filter`` has no messages, as after a typing error."""
+def _is_known_empty(client: Client, filter: str, logs: Sequence[str]) -> bool:
+    """Whether a short search of ``logs`` shows that ``filter`` has no messages, as after a typing error."""
     try:
-        with connect(timeout_s=_PREVIEW_S) as client:
-            pages = [client.log(log).history(filter, limit=1) for log in logs]
-    except LanyingError:  # the right to purge does not include that to read
+        found = [client.log(log).ask("filter_match", filters=[filter], within_ms=_SEARCH_MS) for log in logs]
+    except LanyingError:  # a note must not stop the purge
         return False
-    return not any(page.messages or page.more for page in pages)
+    return all(search["complete"] and search["filter"] is None for search in found)
 
 
 @log.command(cls=Command)

@@ -32,8 +32,8 @@ def publish(*runs):
 
 
 class School:
-    def __init__(self, cluster, node):
-        self.cluster, self.node = cluster, node
+    def __init__(self, cluster, node, leader):
+        self.cluster, self.node, self.leader = cluster, node, leader
         self.memberships = node.context.authenticator.memberships
 
     async def add(self, room, user="anna", role=""):
@@ -56,7 +56,7 @@ async def school(*, follows=True):
         async with open_sessions(cluster.leader.service) as leader, open_sessions(follower.service) as node:
             await leader.context.authenticator.key_set("web", public=PUBLIC, **KEY)
             await cluster.until(lambda: "web" in follower.service.reader.access.keys)
-            found = School(cluster, node)
+            found = School(cluster, node, leader)
             found.memberships.newest_seq = cluster.leader.service.proposer.newest_seq
             if follows:
                 node.nursery.start_soon(found.memberships.run)
