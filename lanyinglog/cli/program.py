@@ -34,6 +34,7 @@ SECTIONS = {
         "subscribe": ("subscribe:subscribe", "Print messages as they arrive."),
         "history": ("history:history", "Print the last messages, and page further back."),
         "count": ("history:count", "Count the messages after a seq, such as unread ones."),
+        "delete": ("delete:delete", "Delete messages of a topic, by their seqs."),
         "request": ("request:request", "Publish a request, and print its reply."),
         "delayed": ("delayed:delayed", "List and cancel delayed messages."),
         "topics": ("log:topics", "List topics with message count, size and last seq."),
@@ -57,6 +58,7 @@ SECTIONS = {
     },
     "Push": {
         "notify": ("notifications:notify", "Notify a user: in the inbox, in open apps and on devices."),
+        "withdraw": ("notifications:withdraw", "Take a notification back from a user."),
         "why": ("notifications:why", "Explain what became of a user's notification."),
         "broadcast": ("broadcasts:broadcast", "Notify a whole audience; follow, pause and cancel that."),
         "audience": ("audiences:audience", "Manage the sets of users that broadcasts go to."),

@@ -27,6 +27,8 @@ VALUES = {
 
 
 def _values(path: str) -> dict[str, str]:
+    if path.endswith("/{seq}"):
+        return VALUES | {"topic": "a", "seq": "1"}
     return VALUES | (dict.fromkeys(("id", "after"), "0" * 32) if path.startswith("/v1/delayed") else {})
 
 
