@@ -78,6 +78,13 @@ requests.next().then(({ value }) => client.reply(value, "pong"))
 assert.equal((await client.request("js.ask", "ping")).text, "pong")
 await take(all, 2)
 
+// A deletion is in the log of its message, also for a client that does not know the routes yet.
+const rude = await client.publish("js.d", "rude")
+await take(all, 1)
+assert.equal((await (await open()).deleteMessage("js.d", rude.seq)).log, "js")
+assert.deepEqual(texts(await take((await open()).subscribe("$sys.deleted.js.*"), 1), "js"), [`${rude.seq}`])
+assert.deepEqual(texts((await client.history(["js.d", "$sys.deleted.js.d"])).messages, "js"), [`${rude.seq}`])
+
 // A removed log is reported once, and its topics are in main again.
 const saved = all.place
 await admin.ask("log_remove", { name: "js" })

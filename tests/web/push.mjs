@@ -32,6 +32,15 @@ async function listWhenRead(count) {
   }
 }
 
+const mistakes = [await shop.notify("carla", "wrong"), await shop.notify("carla", "also wrong")]
+while ((await app.push.countUnread()) < 2);
+await shop.withdraw("carla", mistakes[0])
+await shop.batch((batch) => batch.withdraw("carla", mistakes[1]))
+while ((await app.push.notifications()).length);
+assert.equal(await codeOf(shop.withdraw("carla", "7")), "bad_request")
+assert.equal(await codeOf(shop.withdraw("", mistakes[0])), "bad_request")
+await assert.rejects(shop.notify("carla", { silent: true, collapse: "7b" }), /use withdraw/)
+
 const first = await shop.notify("carla", "unread", { url: "/orders/42", data: { order: 42 } })
 const titles = []
 for await (const entry of app.push.inbox()) {

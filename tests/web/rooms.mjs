@@ -21,6 +21,40 @@ const cases = {
     assert.equal((await answer).text, "!")
     await assert.rejects(client.history(request.headers["response-topic"]), forbidden)
   },
+  async deletions() {
+    token = tokens.anna
+    const topic = "plain.own.".padEnd(255, "x")
+    const [rude, typo, task, kept] = await client.publishMany(topic, ["rude", "helo", "task", "kept"])
+    const record = await client.publish("plain.record", "stays")
+    const deletions = client.subscribe(`$sys.deleted.${topic}`, { start: "new" })
+    const results = await Promise.allSettled([
+      client.deleteMessage(topic, rude.seq),
+      client.publish("plain.around", "1"),
+      client.deleteMessage("plain.own.other", kept.seq),
+      client.deleteMessage(topic, 2 ** 50),
+      client.deleteMessage("plain.record", record.seq),
+      client.publish("plain.around", "2"),
+      client.batch((batch) => (batch.deleteMessage(topic, typo.seq), batch.add(topic, "hello"))),
+      client.batch((batch) => (batch.add(topic, "never"), batch.deleteMessage(topic, record.seq))),
+    ])
+    const codes = results.map(({ reason }) => (reason ? `${reason.code} ${reason.outcome}` : "ok"))
+    const [wrong, refused] = ["bad_batch definite", "forbidden definite"]
+    assert.deepEqual(codes, ["ok", "ok", wrong, wrong, refused, "ok", "ok", wrong])
+
+    const jobs = backend.work("deleter", topic, { start: task.seq })
+    const job = await next(jobs)
+    assert.ok(await jobs.transaction(job, (result) => result.deleteMessage(job.topic, job.seq)))
+    await client.deleteMessage(topic, rude.seq) // it is gone, which is no error
+    for (const { seq } of [rude, typo, task, rude]) assert.equal((await next(deletions)).text, `${seq}`)
+    const texts = async (filter) => (await client.history(filter)).messages.map(({ text }) => text)
+    assert.deepEqual([await texts(topic), await texts("plain.around")], [["kept", "hello"], ["1", "2"]])
+
+    for (const seq of [0, 1.5, "7", undefined, 7n]) await assert.rejects(client.deleteMessage(topic, seq), /a seq is/)
+    await assert.rejects(client.deleteMessage(undefined, 1), { code: "bad_request" })
+    for (const bad of ["$table.plain", "$sys.deleted.a", "plain.*"])
+      await assert.rejects(backend.deleteMessage(bad, 1), { code: "bad_topic" })
+    assert.throws(() => client.subscribe(`$sys.deleted.${topic}x`), /has 256 bytes/)
+  },
   async members() {
     token = tokens.anna
     const room = "🙂.三:年"

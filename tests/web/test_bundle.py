@@ -38,7 +38,7 @@ def test_the_built_client_is_up_to_date() -> None:
 def test_the_built_client_is_small() -> None:
     built = (WEB / "lanyinglog.js").read_bytes()
     assert len(gzip.compress(built, compresslevel=9)) <= 55 * 1024  # the default level depends on Python's version
-    assert (WEB / "lanyinglog-mini.js").stat().st_size <= 166_000
+    assert (WEB / "lanyinglog-mini.js").stat().st_size <= 167_000
 
 
 def test_the_build_for_apps_has_nothing_that_their_engines_reject() -> None:

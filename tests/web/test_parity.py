@@ -39,6 +39,7 @@ from lanyinglog.format.lineage import Era
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.results import Item, Stored
 from lanyinglog.format.routes import LogRoute, Routes
+from lanyinglog.format.topics import with_deletions
 from lanyinglog.wire.codec import from_frame, to_frame
 from lanyinglog.wire.frames import FrameDecoder
 from lanyinglog.wire.groups import AckKind, Begin, Deliver, DeliveredRun, Settle, Settled, Working
@@ -445,10 +446,11 @@ def test_both_clients_find_the_same_logs() -> None:
     life = Life("routes", routes.as_dict())
     for size in (1, 2, 3, 4):
         for tokens in product(("a", "b", "c", "ö", "*", ">", "$dead"), repeat=size):
-            if ">" not in tokens[:-1]:
-                life.note("logsOf", [".".join(tokens)], outcome=routes.logs_of([".".join(tokens)]))
-            if {"*", ">"}.isdisjoint(tokens):
-                life.note("logOf", ".".join(tokens), outcome=routes.log_of(".".join(tokens)))
+            for name in with_deletions([".".join(tokens)]):
+                if ">" not in tokens[:-1]:
+                    life.note("logsOf", [name], outcome=routes.logs_of([name]))
+                if {"*", ">"}.isdisjoint(tokens):
+                    life.note("logOf", name, outcome=routes.log_of(name))
     replay([life])
 
 

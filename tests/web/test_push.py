@@ -542,6 +542,7 @@ def test_javascript_makes_and_refuses_the_same_notifications_as_python() -> None
     for first in ({"template": "t"}, {"silent": True}):
         cases += [("anna", "", first | more) for more in ({}, {"body": "x"})]
     cases += [("anna", "", {"data": {}, "silent": True} | more) for more in ({}, {"badge": 0}, {"wake_after": 0})]
+    cases += [("anna", "", {"silent": True, "collapse": "7b"})]
     cases += [("anna", "x", {"actions": [button | {"id": id} for id in ids]}) for ids in ("abc", "abcd", "a.")]
     cases += [(user, "x", {}) for user in ("", "a.b@c", 32 * "é", 33 * "é", 42)]
     cases += [("anna", title, {}) for title in ("", " ", None, "<b>")] + [("anna", "x", {"ttl": 5, "wake_after": 5})]

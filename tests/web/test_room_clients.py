@@ -22,6 +22,7 @@ from lanyinglog.push.names import PLANNER_FILTERS
 RIGHTS = {
     "subscribe": ["room.{room}.>", "plain.>"],
     "publish": ["room.{room:speaker}.chat", "plain.>"],
+    "delete": ["plain.own.*"],
     "table_read": ["plain"],
     "table_write": ["push.rooms:{room:teacher}"],
 }
@@ -61,7 +62,7 @@ def school(tmp_path_factory):
 
 
 @needs_node
-@pytest.mark.parametrize("case", ["members", "tokens"])
+@pytest.mark.parametrize("case", ["members", "tokens", "deletions"])
 def test_javascript(school, case):
     signed = {"anna": school.token("anna")}
     for rooms in ("a", "ab"):

@@ -14,7 +14,7 @@ from web.node import needs_node, start
 
 CLAIMS = [
     (script, claim)
-    for script in ("stores/reading.mjs", "stores/sending.mjs")
+    for script in ("stores/reading.mjs", "stores/sending.mjs", "stores/removing.mjs")
     for claim in re.findall(r'^  async "(.+)"\(', (Path(__file__).parent / script).read_text(), re.M)
 ]
 

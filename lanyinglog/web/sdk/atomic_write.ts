@@ -1,9 +1,10 @@
 /** Collects the messages, changes and conditions of a batch or a transaction while the program's function runs. */
 import { type Draft, type MessageOptions, type Payload, draftOf } from "./batch.js"
 import { type Condition, checkCondition, incrementOf } from "./conditions.js"
+import { deletionDraft } from "./deletions.js"
 import { badRequest, checkOptions } from "./errors.js"
 import type { Job } from "./consumer/job.js"
-import { type NotifyOptions, notification } from "./push/notification.js"
+import { type NotifyOptions, notification, withdrawal } from "./push/notification.js"
 import { type ReplyOptions, replyDraft } from "./replies.js"
 import { type RoleOptions, type Users, isNoMember, listOf, membershipDrafts } from "./rooms.js"
 import { type PutOptions, changeDraft } from "./rows.js"
@@ -16,7 +17,11 @@ interface AtomicWrite {
    */
   increment(table: string, key: string, by?: number | bigint, options?: { min?: number | bigint }): void
   delete(table: string, key: string): void
+  /** Adds what `client.deleteMessage` does. If that message has another topic, nothing is stored. */
+  deleteMessage(topic: string, seq: number): void
   notify(user: string, title: string, options?: NotifyOptions): void
+  /** Adds what `client.withdraw` does. */
+  withdraw(user: string, id: string): void
   /**
    * Makes `users` members, with two messages for each. Without a role, each adds the condition that the user is no
    * member yet, so that no role is lost. The role `""` makes plain members in any case.
@@ -64,7 +69,12 @@ export async function collect(make: (write: Batch & Transaction) => unknown): Pr
       },
       delete: (table, key, options?: object) =>
         append(drafts, changeDraft({ ...checkOptions(options), table, key, delete: true })),
+      deleteMessage: (topic, seq, options?: object) => {
+        checkOptions(options)
+        append(drafts, deletionDraft(topic, seq))
+      },
       notify: (...message) => add(...notification(...message)),
+      withdraw: (...message) => add(...withdrawal(...message)),
       addToRoom: (room, users, options = {}) => {
         const names = listOf(users)
         for (const draft of membershipDrafts(room, names, options)) append(drafts, draft)

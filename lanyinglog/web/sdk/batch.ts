@@ -4,6 +4,7 @@ import { LanyingError, badRequest, checkOptions, damaged, described } from "./er
 import { unlz4, unzstd } from "./decompress.js"
 import { isRecord, toJson } from "./json.js"
 import { toLenientText } from "./platform/platform.js"
+import { subjectOf } from "./routes.js"
 
 export const BATCH_HEAD_BYTES = 36
 export const RUN_HEAD_BYTES = 20
@@ -239,9 +240,10 @@ export function checkFilter(filter: string): string {
   if (typeof filter !== "string") throw badRequest(`a filter is text, not ${described(filter)}`)
   if (/(^|[./])[#+]($|[./])/.test(filter))
     throw new LanyingError("bad_topic", `${filter} has a wildcard of MQTT, whose a/+/# is a.*.> here: write * or >`)
-  const { length } = toBytes(filter)
+  const subject = subjectOf(filter) // the longest topic has deletions too
+  const { length } = toBytes(subject)
   if (length <= 255) return filter
-  const plain = toBytes(filter.replace(/%[0-9A-F]{2}/g, "%")).length
+  const plain = toBytes(subject.replace(/%[0-9A-F]{2}/g, "%")).length
   const note = `. It has ${plain} without the escapes in names of users and rooms: shorten those names`
   throw new LanyingError("bad_topic", `filter has ${length} bytes; 1 to 255 are allowed${plain > 255 ? "" : note}`)
 }

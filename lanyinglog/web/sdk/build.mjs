@@ -12,7 +12,7 @@ import { build, transform } from "esbuild"
 import { minify } from "terser"
 
 const GZIP_BYTES_MAX = 55 * 1024
-const MINI_BYTES_MAX = 166_000
+const MINI_BYTES_MAX = 167_000
 const FOLDERS = [".", "consumer", "network", "platform", "producer", "push", "react", "stores", "tables"]
 
 const hash = createHash("sha256")

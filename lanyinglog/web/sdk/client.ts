@@ -34,6 +34,7 @@ import { type Template, type Templates, type Translation, templates } from "./pu
 import { type Categories, type Category, type CategoryRules, categories } from "./push/categories.js"
 import { type Condition, Conflict, UnverifiableCondition, conditionOf, conditionsOf } from "./conditions.js"
 import { Cursor, type StartOption, readPush } from "./consumer/cursor.js"
+import { deletionDraft } from "./deletions.js"
 import { LanyingError, type Outcome, badRequest, outcomeUnknown } from "./errors.js"
 import { checkList, checkOptions, described, warnOnce } from "./errors.js"
 import { logOfGroup } from "./consumer/group_search.js"
@@ -74,7 +75,8 @@ import {
   Table,
   type WriteOptions,
 } from "./tables/table.js"
-import { type Action, NOTIFY_OPTIONS, type NotifyOptions, notification, notificationId } from "./push/notification.js"
+import { type Action, NOTIFY_OPTIONS, type NotifyOptions, notification } from "./push/notification.js"
+import { notificationId, withdrawal } from "./push/notification.js"
 import { Presence, type PresenceChange } from "./presence.js"
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push/push.js"
 import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push/inbox.js"
@@ -321,6 +323,18 @@ export class Client {
   }
 
   /**
+   * Deletes the message `seq` of `topic`, with its dead letters and its retained MQTT message. The deletion is itself a
+   * message, to `$sys.deleted.` and `topic`, and this resolves to its ack. A token needs the permission `delete`.
+   *
+   * It is no error if the message is already gone. Throws `bad_batch` if `seq` belongs to another topic or lies beyond
+   * the end of the log. Other errors and retries are those of `publish`.
+   */
+  async deleteMessage(topic: string, seq: number, options?: CallOptions): Promise<Ack> {
+    checkOptions(options, "timeout")
+    return (await this._send([deletionDraft(topic, seq)], options))[0]
+  }
+
+  /**
    * Notifies `user`: in the inbox at once, and on the user's devices unless it is confirmed in time. Resolves to the
    * notification's id when it is stored. Errors and retries are those of `publish`. With `template` or `silent`, the
    * options take the place of the title.
@@ -333,6 +347,14 @@ export class Client {
     if (title && typeof title === "object") [title, options] = ["", { ...title, ...checkOptions(options, "timeout") }]
     const { timeout, ...more } = checkOptions(options, `${NOTIFY_OPTIONS} timeout`)
     return notificationId((await this.publishBatch([notification(user, title, more)], { timeout }))[0])
+  }
+
+  /**
+   * Takes the notification `id` back from `user`: it leaves the inbox, and wakes no further device. It resolves when the
+   * withdrawal is stored. An unknown id is no error. Errors and retries are those of `publish`.
+   */
+  async withdraw(user: string, id: string, options?: CallOptions): Promise<void> {
+    await this.publishBatch([withdrawal(user, id)], checkOptions(options, "timeout"))
   }
 
   /**
@@ -580,7 +602,7 @@ export const parts = [
   Liveness,
 ]
 export { Conflict, LanyingError, UnverifiableCondition }
-export { DELETE, Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken }
+export { DELETE, Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken, withdrawal }
 export type {
   Ack,
   Action,

@@ -3,6 +3,15 @@ import { crc32c, toBytes, lastOf } from "./codec.js"
 import { badRequest } from "./errors.js"
 
 export const MAIN = "main"
+/** Begins the topics of deletions, and the filters for them. */
+export const DELETED_PREFIX = "$sys.deleted."
+
+export const isDeletion = (name: string) => name.startsWith(DELETED_PREFIX)
+/** The topic or filter whose log has `name`. For deletions it is that of the deleted messages, and otherwise `name`. */
+export function subjectOf(name: string): string {
+  if (isDeletion(name)) return name.slice(DELETED_PREFIX.length)
+  return name
+}
 
 /** A log other than `main`. Part `i` of a log in several parts is a log of its own, named `NAME.i`. */
 export interface LogInfo {
@@ -41,10 +50,10 @@ function isCovered(asked: Tokens, patterns: Tokens[]): boolean {
   return byOne(asked) || (lastOf(asked) === ">" && byOne(single) && isCovered([...single, ">"], patterns))
 }
 
-/** Those of `filters` that have topics which match no filter of `by`. */
+/** Those of `filters` that have topics which match no filter of `by`. Only a filter for deletions matches any. */
 export function uncovered(filters: string[], by: string[]): string[] {
-  const patterns = by.map((filter) => filter.split("."))
-  return filters.filter((filter) => !isCovered(filter.split("."), patterns))
+  const patternsFor = (filter: string) => by.filter((other) => isDeletion(other) === isDeletion(filter)).map(tokensOf)
+  return filters.filter((filter) => !isCovered(tokensOf(filter), patternsFor(filter)))
 }
 
 /** Whether the part of `route` can have topics of `asked`, which overlaps its filter `pattern`. */
@@ -72,7 +81,7 @@ export class Routes {
 
   /** The log that stores `topic`. */
   logOf(topic: string): string {
-    const tokens = tokensOf(topic)
+    const tokens = tokensOf(subjectOf(topic))
     const found = this._patterns.find(([log, pattern]) => overlap(pattern, tokens) && isInPart(log, pattern, tokens))
     return found?.[0].name ?? MAIN
   }
@@ -80,7 +89,7 @@ export class Routes {
   /** The one log of all `messages`. Throws `bad_request` with both names if they are in two. */
   _logOfBatch(messages: { topic: string }[]): string {
     if (!this.logs.length || !messages.length) return MAIN
-    const [first, ...others] = new Set(messages.map((message) => message.topic))
+    const [first, ...others] = new Set(messages.map((message) => subjectOf(message.topic)))
     const log = this.logOf(first)
     const other = others.find((topic) => this.logOf(topic) !== log)
     if (other === undefined) return log
@@ -91,8 +100,9 @@ export class Routes {
 
   /** The logs that can have a topic which matches one of `filters`, in the order of `names`. */
   logsOf(filters: string[]): string[] {
-    const found = new Set(filters.some(isDead) ? this.names : [])
-    for (const asked of filters.map(tokensOf)) {
+    const subjects = filters.map(subjectOf)
+    const found = new Set(subjects.some(isDead) ? this.names : [])
+    for (const asked of subjects.map(tokensOf)) {
       const met = this._patterns.filter(([, pattern]) => overlap(pattern, asked))
       for (const [log, pattern] of met) if (isInPart(log, pattern, asked)) found.add(log.name)
       const patterns = met.map(([, pattern]) => pattern)

@@ -215,6 +215,26 @@ await check({
     await pass()
     deepEqual([shown(), timers.size], ["2 true,1 true", 0])
   },
+  async "a withdrawn notification leaves the inbox and the screen, also if a node lags"(scene) {
+    const { cluster, session, pass, globals } = scene
+    const closed = []
+    const shown = ["1", "2"].map((id) => ({ data: { lanyinglog: { id } }, close: () => closed.push(id) }))
+    const registration = { getNotifications: async () => [{ data: null }, ...shown] }
+    globals.navigator = { serviceWorker: { getRegistrations: async () => [registration] } }
+    const inbox = watch(session().inbox())
+    await pass()
+    const [stream] = cluster.feeds("inbox")
+    cluster.notifications = ["2", "1"].map((id) => ({ id, read: false }))
+    for (const id of "12") stream.push({ id })
+    stream.onCurrent()
+    await pass()
+    stream.onRemoved("1")
+    await pass(0.5)
+    equal(inbox.now.unread, 1)
+    cluster.notifications.pop()
+    await pass()
+    deepEqual([inbox.now.notifications.map(({ id }) => id).join(), inbox.now.unread, closed], ["2", 1, ["1"]])
+  },
   async "mistakes are named"({ cluster, session, open }) {
     throws(() => session({ user: "" }), /user must/)
     throws(() => session({ token: "text" }), /token must/)

@@ -46,7 +46,8 @@ class Feed {
   }
 }
 
-const matches = (filter, { topic }) => topic === filter || topic.replace(/[^.]+$/, "*") === filter
+const matches = (filters, { topic, isDeleted }) =>
+  !isDeleted && [filters].flat().some((filter) => topic === filter || topic.replace(/[^.]+$/, "*") === filter)
 
 export class MemoryCluster {
   messages = []
@@ -63,6 +64,10 @@ export class MemoryCluster {
   /** Each takes the place of one publish, and gets a function that stores its message. */
   faults = []
   mayUpdate = true
+  mayDelete = true
+  log = "main"
+  /** If it is set, a page of history waits for it after it has been read. */
+  slowHistory = null
   #feeds = []
 
   get texts() {
@@ -78,10 +83,15 @@ export class MemoryCluster {
 
   append(topic, text, headers = {}) {
     const seq = this.messages.length + 1
-    const message = { topic, text, headers, seq, timestamp: BigInt(seq), time: new Date(Date.now()) }
+    const message = { log: this.log, topic, text, headers, seq, timestamp: BigInt(seq), time: new Date(Date.now()) }
     this.messages.push(message)
     if (this.echoes) this.echo(message)
     return message
+  }
+  delete(topic, seq) {
+    const message = this.messages[seq - 1]
+    if (message.topic === topic) message.isDeleted = true
+    return this.append(`$sys.deleted.${topic}`, `${seq}`)
   }
   echo(message) {
     for (const feed of this.feeds("room")) if (matches(feed.filter, message)) feed.push(message)
@@ -114,14 +124,21 @@ export class MemoryCluster {
         }
         return (this.faults.shift() ?? store)(store)
       },
+      deleteMessage: async (topic, seq) => {
+        await reach()
+        if (!this.mayDelete) throw failure("forbidden")
+        return this.delete(topic, seq)
+      },
       history: async (filter, { limit, before }) => {
         await reach()
         const older = this.messages.filter((message) => message.seq < (before ?? Infinity) && matches(filter, message))
         const messages = older.slice(-limit)
-        return { messages, more: older.length > limit, before: messages[0]?.seq, next: this.messages.length + 1 }
+        const next = `${this.log}:${this.messages.length + 1}@3f2a91c0`
+        await this.slowHistory
+        return { messages, more: older.length > limit, before: messages[0]?.seq, next }
       },
       subscribe: (filter, { start }) => {
-        const items = this.messages.slice(start - 1).filter((message) => matches(filter, message))
+        const items = this.messages.slice(parseInt(start.split(":")[1]) - 1).filter((message) => matches(filter, message))
         return this.#open("room", { filter, items })
       },
       presence: () => this.#open("presence", { users: new Set(), count: 0 }),

@@ -16,7 +16,11 @@ interface AtomicWrite {
         min?: number | bigint;
     }): void;
     delete(table: string, key: string): void;
+    /** Adds what `client.deleteMessage` does. If that message has another topic, nothing is stored. */
+    deleteMessage(topic: string, seq: number): void;
     notify(user: string, title: string, options?: NotifyOptions): void;
+    /** Adds what `client.withdraw` does. */
+    withdraw(user: string, id: string): void;
     /**
      * Makes `users` members, with two messages for each. Without a role, each adds the condition that the user is no
      * member yet, so that no role is lost. The role `""` makes plain members in any case.

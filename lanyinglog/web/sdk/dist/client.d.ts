@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a23d4791483c2f0b */
+/* lanyinglog, Apache-2.0, sources d95971d52f3b3297 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.
@@ -27,6 +27,7 @@ import { type RoleOptions, type RoomMember, type RoomWatch, Rooms, type RosterCh
 import { type Change, type PutOptions, Row, type RowPage } from "./rows.js";
 import { DELETE, type IncrementOptions, type ReadOptions, Table, type WriteOptions } from "./tables/table.js";
 import { type Action, type NotifyOptions, notification } from "./push/notification.js";
+import { withdrawal } from "./push/notification.js";
 import { Presence, type PresenceChange } from "./presence.js";
 import { type Device, type ImportedDevice, type Preferences, Push } from "./push/push.js";
 import type { InboxEntry, InboxOptions, ListedEntry, NotificationsOptions } from "./push/inbox.js";
@@ -147,11 +148,24 @@ export declare class Client {
         identifiedBy?: Iterable<BatchItem>;
     }): Promise<Ack[]>;
     /**
+     * Deletes the message `seq` of `topic`, with its dead letters and its retained MQTT message. The deletion is itself a
+     * message, to `$sys.deleted.` and `topic`, and this resolves to its ack. A token needs the permission `delete`.
+     *
+     * It is no error if the message is already gone. Throws `bad_batch` if `seq` belongs to another topic or lies beyond
+     * the end of the log. Other errors and retries are those of `publish`.
+     */
+    deleteMessage(topic: string, seq: number, options?: CallOptions): Promise<Ack>;
+    /**
      * Notifies `user`: in the inbox at once, and on the user's devices unless it is confirmed in time. Resolves to the
      * notification's id when it is stored. Errors and retries are those of `publish`. With `template` or `silent`, the
      * options take the place of the title.
      */
     notify(user: string, title: string | (NotifyOptions & CallOptions), options?: NotifyOptions & CallOptions): Promise<string>;
+    /**
+     * Takes the notification `id` back from `user`: it leaves the inbox, and wakes no further device. It resolves when the
+     * withdrawal is stored. An unknown id is no error. Errors and retries are those of `publish`.
+     */
+    withdraw(user: string, id: string, options?: CallOptions): Promise<void>;
     /**
      * Publishes a request, and resolves to the first reply. Throws `timeout` if the request is stored and no reply has come
      * in time; it may still be processed. Other errors are those of `publish`.
@@ -236,5 +250,5 @@ export declare class Client {
     close(): void;
 }
 export { Conflict, LanyingError, UnverifiableCondition };
-export { DELETE, Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken };
+export { DELETE, Job, Jobs, Message, Row, Subscription, Table, Watch, notification, roomTopic, topicToken, withdrawal };
 export type { Ack, Action, Audiences, Batch, Broadcast, BroadcastOptions, Broadcasts, Categories, Category, CategoryRules, Change, ClientState, Condition, CountOptions, Device, DisableOptions, EnableOptions, NodeFailure, FailureKind, ImportedDevice, GroupOptions, Headers, HistoryOptions, HistoryPage, InboxEntry, InboxOptions, ListedEntry, LogInfo, MessageOptions, MiniProgram, NotificationsOptions, NotifyOptions, Outcome, Payload, PlaceStorage, Preferences, Presence, PresenceChange, Push, PutOptions, IncrementOptions, ReadOptions, ReplyOptions, RequestOptions, RoleOptions, RoomMember, RosterChange, RoomWatch, Rooms, RowPage, StartOption, StateName, SubscribeOptions, Template, Templates, TlsOptions, Transaction, Translation, WatchOptions, WebhookAttempt, WebhookInfo, WebhookOptions, WebhookSettings, Webhooks, WorkOptions, WriteOptions, };

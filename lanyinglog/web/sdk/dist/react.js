@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a23d4791483c2f0b */
+/* lanyinglog, Apache-2.0, sources d95971d52f3b3297 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

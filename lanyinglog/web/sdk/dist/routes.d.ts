@@ -1,4 +1,9 @@
 export declare const MAIN = "main";
+/** Begins the topics of deletions, and the filters for them. */
+export declare const DELETED_PREFIX = "$sys.deleted.";
+export declare const isDeletion: (name: string) => boolean;
+/** The topic or filter whose log has `name`. For deletions it is that of the deleted messages, and otherwise `name`. */
+export declare function subjectOf(name: string): string;
 /** A log other than `main`. Part `i` of a log in several parts is a log of its own, named `NAME.i`. */
 export interface LogInfo {
     name: string;
@@ -11,7 +16,7 @@ export interface LogInfo {
     clients?: Record<string, string>;
 }
 export declare const isDead: (filter: string) => boolean;
-/** Those of `filters` that have topics which match no filter of `by`. */
+/** Those of `filters` that have topics which match no filter of `by`. Only a filter for deletions matches any. */
 export declare function uncovered(filters: string[], by: string[]): string[];
 export declare class Routes {
     readonly logs: LogInfo[];

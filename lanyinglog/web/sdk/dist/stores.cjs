@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources a23d4791483c2f0b */
+/* lanyinglog, Apache-2.0, sources d95971d52f3b3297 */
 
 "use strict";
 var __defProp = Object.defineProperty;
@@ -373,10 +373,25 @@ var FeedStore = class extends LazyStore {
   }
 };
 
+// stores/system_notifications.ts
+async function closeSystemNotifications(ids) {
+  var _a, _b, _c, _d, _e;
+  if (!ids.length || typeof navigator === "undefined") return;
+  try {
+    for (const registration of (_b = await ((_a = navigator.serviceWorker) == null ? void 0 : _a.getRegistrations())) != null ? _b : []) {
+      for (const notification of await registration.getNotifications()) {
+        if (ids.includes((_e = (_d = (_c = notification.data) == null ? void 0 : _c.lanyinglog) == null ? void 0 : _d.id) != null ? _e : "")) notification.close();
+      }
+    }
+  } catch (e) {
+  }
+}
+
 // stores/inbox.ts
 var INBOX_ENTRIES = 100;
 var ENTRIES_MAX = 1e3;
 var LIST_PAUSE_S = 0.25;
+var RELISTS_MAX = 8;
 var OUTAGE_S = 30;
 var InboxStore = class extends FeedStore {
   constructor() {
@@ -390,7 +405,7 @@ var InboxStore = class extends FeedStore {
   }
   async _follow(client, scope) {
     const entries = /* @__PURE__ */ new Map();
-    const reading = { client, scope, entries, isListDue: false, isListing: false };
+    const reading = { client, scope, entries, isListDue: false, isListing: false, relistsLeft: 0 };
     const stream = client.push.inbox({
       timeout: OUTAGE_S,
       onCurrent: () => void this._keepListed(reading),
@@ -424,6 +439,7 @@ var InboxStore = class extends FeedStore {
   }
   async _keepListed(reading) {
     reading.isListDue = true;
+    reading.relistsLeft = RELISTS_MAX;
     if (reading.isListing) return;
     reading.isListing = true;
     while (reading.isListDue) {
@@ -439,12 +455,17 @@ var InboxStore = class extends FeedStore {
     const listed = await client.push.notifications();
     if (scope.isEnded) return;
     const listedIds = new Set(listed.map((entry) => entry.id));
-    for (const { id } of readBefore) {
-      if (!listedIds.has(id)) entries.delete(id);
-    }
+    const goneIds = readBefore.map(({ id }) => id).filter((id) => !listedIds.has(id));
+    for (const id of goneIds) entries.delete(id);
+    void closeSystemNotifications(goneIds);
     for (const entry of listed) {
       if (entry.read) entries.set(entry.id, entry);
     }
+    const isBehind = listed.some((entry) => {
+      var _a;
+      return !entry.read && ((_a = entries.get(entry.id)) == null ? void 0 : _a.read);
+    });
+    if (isBehind && reading.relistsLeft-- > 0) reading.isListDue = true;
     this._shown = reading;
   }
   _call(scope, call) {
@@ -491,12 +512,15 @@ function authorOfTopic(topic) {
 
 // stores/line.ts
 var NAME_HEADER = "line-name";
+function storedAt({ log, topic, seq, timestamp }) {
+  return { log, topic, seq, timestamp };
+}
 function keyOf(topic, name) {
   return `${topic} ${name}`;
 }
 function lineOfMessage(message, key) {
   const { topic, text, time } = message;
-  return { key, author: authorOfTopic(topic), text, time, status: "sent", error: null };
+  return { key, author: authorOfTopic(topic), text, time, status: "sent", isRemoving: false, error: null };
 }
 function newName() {
   const randomPart = () => Math.random().toString(36).slice(2);
@@ -701,12 +725,12 @@ var SendQueue = class {
     this._record(line, (saved) => saved.stop(line.name, error));
   }
   /** Removes the line with this `key`, whatever its status was, and reports it as sent, because the log has it. */
-  confirm(key, timestamp) {
+  confirm(key, at) {
     const line = this._find(key);
     if (!line) return;
     this._remove(line);
     const sent = __spreadProps(__spreadValues({}, this._asShown(line)), { status: "sent", error: null });
-    for (const listener of this.listeners) listener.onSent(sent, timestamp);
+    for (const listener of this.listeners) listener.onSent(sent, at);
   }
   /** Removes the failed or unknown line with this `key`. It leaves a pending line, which some tab may be sending. */
   discard(key) {
@@ -756,6 +780,7 @@ var SendQueue = class {
       text: line.text,
       time: new Date(line.typedAtMs),
       status: statusOf(line),
+      isRemoving: false,
       error: (_a = line.stoppedBy) != null ? _a : line.lastError
     };
   }
@@ -846,7 +871,7 @@ var Sender = class {
     this._publishing = line;
     try {
       const [ack] = await this._client.publishOnce(line.name, [[topic, line.text, { headers }]], options);
-      this._queue.confirm(keyOf(topic, line.name), ack.timestamp);
+      this._queue.confirm(keyOf(topic, line.name), storedAt(__spreadProps(__spreadValues({}, ack), { topic })));
     } catch (error) {
       if (asError(error).outcome === "definite") withdrawAttempt();
       throw error;
@@ -858,14 +883,14 @@ var Sender = class {
   async _confirmFromHistory(line) {
     const { topic } = this._queue;
     let before = null;
-    let limit = SEARCHED_LINES;
+    let limit2 = SEARCHED_LINES;
     for (; ; ) {
-      const page = await this._client.history(topic, { limit, before });
+      const page = await this._client.history(topic, { limit: limit2, before });
       const stored = page.messages.find((message) => message.headers[NAME_HEADER] === line.name);
-      if (stored) this._queue.confirm(keyOf(topic, line.name), stored.timestamp);
+      if (stored) this._queue.confirm(keyOf(topic, line.name), storedAt(stored));
       if (stored || !page.more) return -Infinity;
-      limit -= page.messages.length;
-      if (!limit) return page.messages[0].time.getTime();
+      limit2 -= page.messages.length;
+      if (!limit2) return page.messages[0].time.getTime();
       before = page.before;
     }
   }
@@ -1096,9 +1121,14 @@ var ReadMark = class extends FeedStore {
 };
 
 // stores/timeline.ts
+var DELETED_PREFIX = "$sys.deleted.";
 var NEW_LINES_MAX = 1e3;
 var LINES_MAX = 1e4;
 var UNREAD_MAX = 100;
+var idOf = ({ log, topic, seq }) => `${log} ${topic} ${seq}`;
+function limit(remembered) {
+  if (remembered.size > LINES_MAX) remembered.delete(remembered.keys().next().value);
+}
 var Timeline = class {
   constructor() {
     /** The position to pass as `before` to `history`, for the lines before these. It is null if there are none. */
@@ -1106,6 +1136,19 @@ var Timeline = class {
     this._entries = [];
     this._byKey = /* @__PURE__ */ new Map();
     this._capacity = NEW_LINES_MAX;
+    /** The ids of the latest deleted messages. A page of older lines, or an ack, may be under way with one of them. */
+    this._deleted = /* @__PURE__ */ new Set();
+    /** The latest lines that have arrived and were deleted, by key. The queue may not have noticed their arrival yet. */
+    this._dropped = /* @__PURE__ */ new Map();
+    /** The seq at which the subscription has begun. */
+    this._startSeq = 0;
+  }
+  /** Takes the newest page of history, and its `next`, which is like `16@3f2a91c0` or `chat:16@3f2a91c0`. */
+  begin(page) {
+    var _a, _b, _c;
+    this._startSeq = Number((_b = (_a = /(?:^|:)(\d+)/.exec(page.next)) == null ? void 0 : _a[1]) != null ? _b : 0);
+    this._newest = (_c = page.messages[page.messages.length - 1]) == null ? void 0 : _c.timestamp;
+    this.prepend(page);
   }
   get lines() {
     return this._entries.map((entry) => entry.line);
@@ -1115,25 +1158,55 @@ var Timeline = class {
     if (this.before === null) return 0;
     return LINES_MAX - this._entries.length;
   }
-  timestampOf(key) {
-    var _a;
-    return (_a = this._byKey.get(key)) == null ? void 0 : _a.timestamp;
+  /** Where the line `key` was stored, if it has arrived. It may have been deleted since. */
+  find(key) {
+    const entry = this._byKey.get(key);
+    if (entry) return storedAt(entry);
+    return this._dropped.get(key);
   }
-  hasReached(timestamp) {
-    return this._entries.length > 0 && this._entries[this._entries.length - 1].timestamp >= timestamp;
+  /** Whether the message `at` is yet to arrive. One that was deleted before it could be read never does. */
+  awaits(at) {
+    if (at.seq < this._startSeq || this._deleted.has(idOf(at))) return false;
+    return this._newest === void 0 || at.timestamp > this._newest;
   }
   /** Raises the limit, so that the next new lines do not push out the older ones that the user asks for. */
   makeRoom() {
     this._capacity = Math.min(this._entries.length + NEW_LINES_MAX, LINES_MAX);
   }
+  /** Adds a page of older lines. Returns whether any of them is not deleted. */
   prepend(page) {
-    this._entries = [...page.messages.map((message) => this._register(message)), ...this._entries];
+    const messages = page.messages.filter((message) => !this._deleted.has(idOf(message)));
+    this._entries = [...messages.map((message) => this._register(message)), ...this._entries];
     this.before = page.more ? page.before : null;
     this._trim();
+    return messages.length > 0;
   }
+  /** Applies new lines and deletions. Returns the keys of the lines that it has dropped. */
   append(messages) {
-    for (const message of messages) this._entries.push(this._register(message));
+    const dropped = [];
+    for (const message of messages) {
+      const { log, topic, text, timestamp } = message;
+      this._newest = timestamp;
+      if (topic.startsWith(DELETED_PREFIX)) {
+        const key = this.delete({ log, topic: topic.slice(DELETED_PREFIX.length), seq: Number(text) });
+        if (key) dropped.push(key);
+      } else if (!this._deleted.has(idOf(message))) this._entries.push(this._register(message));
+    }
     this._trim();
+    return dropped;
+  }
+  /** Drops the line of the message `target`, also if it arrives later. Returns its key if it was here. */
+  delete(target) {
+    this._deleted.add(idOf(target));
+    limit(this._deleted);
+    const index = this._entries.findIndex((entry2) => entry2.seq === target.seq && idOf(entry2) === idOf(target));
+    if (index < 0) return;
+    const [entry] = this._entries.splice(index, 1);
+    const { key } = entry.line;
+    this._byKey.delete(key);
+    this._dropped.set(key, storedAt(entry));
+    limit(this._dropped);
+    return key;
   }
   countUnread(user, mark) {
     const unread = this._entries.filter((entry) => entry.timestamp > mark && entry.line.author !== user);
@@ -1146,10 +1219,10 @@ var Timeline = class {
     return this.countUnread(user, mark) < UNREAD_MAX;
   }
   _register(message) {
-    const { topic, headers, seq, timestamp } = message;
+    const { topic, headers, timestamp } = message;
     let key = keyOf(topic, headers[NAME_HEADER]);
     if (!headers[NAME_HEADER] || this._byKey.has(key)) key = String(timestamp);
-    const entry = { line: lineOfMessage(message, key), seq, timestamp };
+    const entry = __spreadProps(__spreadValues({}, storedAt(message)), { line: lineOfMessage(message, key) });
     this._byKey.set(key, entry);
     return entry;
   }
@@ -1161,14 +1234,90 @@ var Timeline = class {
   }
 };
 
+// stores/removals.ts
+var ATTEMPT_S2 = 30;
+var Removals = class {
+  constructor(_connection) {
+    this._connection = _connection;
+    this.listeners = /* @__PURE__ */ new Set();
+    this._byKey = /* @__PURE__ */ new Map();
+  }
+  /** The error of the oldest removal that has failed. */
+  get error() {
+    var _a, _b;
+    return (_b = (_a = [...this._byKey.values()].find((removal) => removal.error)) == null ? void 0 : _a.error) != null ? _b : null;
+  }
+  /** Returns `line` with the state of its removal. */
+  asShown(line) {
+    var _a;
+    const removal = this._byKey.get(line.key);
+    if (!removal) return line;
+    return __spreadProps(__spreadValues({}, line), { isRemoving: !removal.error, error: (_a = line.error) != null ? _a : removal.error });
+  }
+  /** Deletes the stored line `key`, unless that is under way. */
+  begin(key, at) {
+    var _a;
+    if (((_a = this._byKey.get(key)) == null ? void 0 : _a.error) === null) return;
+    const removal = { at, error: null };
+    this._add(key, removal);
+    void this._attempt(key, removal);
+  }
+  /** Fails the removal of a line that has no seq yet, and may still be stored. */
+  refuseUnsent(key) {
+    this._add(key, { at: void 0, error: failureOf(storeError("bad_request", "it was not sent yet")) });
+  }
+  /** Repeats the removals that an outage has ended, and forgets the other failed ones. */
+  retry() {
+    for (const [key, { at, error }] of [...this._byKey]) {
+      if (!error) continue;
+      if (at && !isRefusal(error) && !isGap(error)) this.begin(key, at);
+      else this.forget(key);
+    }
+  }
+  forget(key) {
+    if (this._byKey.delete(key)) this._announce();
+  }
+  _add(key, removal) {
+    this._byKey.set(key, removal);
+    if (this._byKey.size > LINES_MAX) this._byKey.delete(this._byKey.keys().next().value);
+    this._announce();
+  }
+  async _attempt(key, removal) {
+    try {
+      await deleteLine(await this._connection.connecting, removal.at);
+    } catch (error) {
+      removal.error = failureOf(asError(error));
+      this._announce();
+      return;
+    }
+    this.forget(key);
+    for (const listener of this.listeners) listener.onDeleted(removal.at);
+  }
+  _announce() {
+    for (const listener of this.listeners) listener.onChange();
+  }
+};
+async function deleteLine(client, { log, topic, seq, timestamp }) {
+  const outdated = storeError("bad_request", "the room's log was restored or replaced since the line was loaded");
+  const { messages } = await client.history(topic, { limit: 1, before: seq + 1, timeout: ATTEMPT_S2 });
+  if (messages.some((message) => message.seq === seq && message.timestamp !== timestamp)) throw outdated;
+  const ack = await client.deleteMessage(topic, seq, { timeout: ATTEMPT_S2 });
+  if (ack.log !== log) throw outdated;
+}
+function failureOf({ code = "unavailable", message, outcome = "unknown" }) {
+  if (outcome === "definite") return storeError(code, `the line was not removed: ${message}`);
+  return storeError(code, `the line may not have been removed: ${message}`, outcome);
+}
+
 // stores/room.ts
 var PAGE_LINES = 50;
 var RoomStore = class extends FeedStore {
-  constructor(connection, _room, _outbox, _marks) {
+  constructor(connection, _room, _outbox, _marks, _removals) {
     super(connection);
     this._room = _room;
     this._outbox = _outbox;
     this._marks = _marks;
+    this._removals = _removals;
     /** Whether `markRead` waits for the lines. */
     this._isMarkDue = false;
     this._timeline = new Timeline();
@@ -1178,6 +1327,11 @@ var RoomStore = class extends FeedStore {
      * or awaited may be gone.
      */
     this._gap = null;
+    /** Unlike `_restart`, this does not run when the room is shown again, so a failed removal is still seen then. */
+    this._retryAll = () => {
+      if (this._scope) this._removals.retry();
+      this._restart();
+    };
     this._loadOlder = () => {
       const reading = this._reading;
       if (!reading || reading.isLoadingOlder) return;
@@ -1195,7 +1349,20 @@ var RoomStore = class extends FeedStore {
       this._notify();
       return isAdded;
     };
-    this._discard = (key) => this._queue.discard(key);
+    this._discard = (key) => {
+      this._queue.discard(key);
+      if (!this._find(key) && !this._unsent(key)) this._removals.forget(key);
+    };
+    this._remove = (key) => {
+      if (typeof key !== "string") throw storeError("bad_request", `a line's key is a string, not ${typeof key}`);
+      if (!this._scope) return;
+      const at = this._find(key);
+      const unsent = this._unsent(key);
+      if (at) this._removals.begin(key, at);
+      else if ((unsent == null ? void 0 : unsent.status) === "failed") this._discard(key);
+      else if (unsent) this._removals.refuseUnsent(key);
+      this._notify();
+    };
     this._markRead = () => {
       const { lines, isLoaded } = this.getSnapshot();
       if (!isLoaded) this._isMarkDue = true;
@@ -1208,12 +1375,21 @@ var RoomStore = class extends FeedStore {
     super._start(scope);
     const listener = {
       onChange: () => this._notifySoon(),
-      onSent: (line, timestamp) => {
-        this._acknowledged = [...this._acknowledged, { line, timestamp }].slice(-UNSENT_LINES_MAX);
+      onSent: (line, at) => {
+        this._acknowledged = [...this._acknowledged, { line, at }].slice(-UNSENT_LINES_MAX);
       }
     };
     this._queue.listeners.add(listener);
     scope.onEnd(() => this._queue.listeners.delete(listener));
+    const removalListener = {
+      onChange: () => this._notifySoon(),
+      onDeleted: (at) => {
+        this._timeline.delete(at);
+        this._loadUnread();
+      }
+    };
+    this._removals.listeners.add(removalListener);
+    scope.onEnd(() => this._removals.listeners.delete(removalListener));
     scope.onEnd(this._readMark.subscribe(() => this._loadUnread()));
     this._outbox.drain(this._room);
   }
@@ -1237,16 +1413,19 @@ var RoomStore = class extends FeedStore {
     if (scope.isEnded) return;
     this._acknowledged = this._acknowledged.filter((sent) => !earlier.includes(sent));
     const timeline = this._timeline = new Timeline();
-    timeline.prepend(page);
+    timeline.begin(page);
     this._reading = { client, scope, isLoadingOlder: false };
     this._setError(null);
     this._loadUnread();
-    const subscription = client.subscribe(filter, { start: page.next, skipExpired: true, timeout: Infinity });
+    const filters = [filter, DELETED_PREFIX + filter];
+    const subscription = client.subscribe(filters, { start: page.next, skipExpired: true, timeout: Infinity });
     scope.onEnd(() => subscription.close());
     try {
       for (var iter = __forAwait(subscription.batches()), more, temp, error; more = !(temp = await iter.next()).done; more = false) {
         const messages = temp.value;
-        timeline.append(messages);
+        const dropped = timeline.append(messages);
+        for (const key of dropped) this._removals.forget(key);
+        if (dropped.length) this._loadUnread();
         this._notifySoon();
       }
     } catch (temp) {
@@ -1274,24 +1453,31 @@ var RoomStore = class extends FeedStore {
     while (timeline.olderLinesMax) {
       timeline.makeRoom();
       const { before } = timeline;
-      const limit = Math.min(PAGE_LINES, timeline.olderLinesMax);
-      const page = await reading.client.history(`${this._room}.*`, { limit, before });
+      const limit2 = Math.min(PAGE_LINES, timeline.olderLinesMax);
+      const page = await reading.client.history(`${this._room}.*`, { limit: limit2, before });
       if (reading.scope.isEnded) return;
       if (before !== timeline.before) continue;
-      timeline.prepend(page);
-      if (page.messages.length) break;
+      if (timeline.prepend(page)) break;
     }
     reading.isLoadingOlder = false;
     this._setError(null);
     this._loadUnread();
   }
+  /** Where the line `key` was stored, if it has come back from the log or is acknowledged. */
+  _find(key) {
+    var _a, _b;
+    return (_b = this._timeline.find(key)) != null ? _b : (_a = this._acknowledged.find(({ line }) => line.key === key)) == null ? void 0 : _a.at;
+  }
+  _unsent(key) {
+    return this._queue.lines.find((line) => line.key === key);
+  }
   /** Moves the read mark to the newest of `lines` that another user wrote. Returns whether any was unread. */
   _advanceMark(lines) {
-    var _a;
+    var _a, _b;
     const ofOthers = lines.filter((line) => line.author !== this._queue.user);
     const newest = ofOthers.pop();
-    const timestamp = newest && this._timeline.timestampOf(newest.key);
-    if (!timestamp || timestamp <= ((_a = this._readMark.getSnapshot().mark) != null ? _a : 0)) return false;
+    const timestamp = newest && ((_a = this._timeline.find(newest.key)) == null ? void 0 : _a.timestamp);
+    if (!timestamp || timestamp <= ((_b = this._readMark.getSnapshot().mark) != null ? _b : 0)) return false;
     this._readMark.advance(timestamp);
     return true;
   }
@@ -1302,16 +1488,16 @@ var RoomStore = class extends FeedStore {
     this._isMarkDue = false;
   }
   /**
-   * Drops the unsent and acknowledged lines that have come back from the log, and makes the next snapshot. A line may
-   * come back before its acknowledgement, or before this tab finds it in the storage.
+   * Drops the unsent and acknowledged lines that have come back from the log or never will, and makes the next
+   * snapshot. A line may come back before its acknowledgement, or before this tab finds it in the storage.
    */
   _notify() {
     for (const { key } of this._queue.lines) {
-      const timestamp = this._timeline.timestampOf(key);
-      if (timestamp) this._queue.confirm(key, timestamp);
+      const at = this._timeline.find(key);
+      if (at) this._queue.confirm(key, at);
     }
     this._acknowledged = this._acknowledged.filter(
-      ({ line, timestamp }) => !this._timeline.hasReached(timestamp) && !this._timeline.timestampOf(line.key)
+      ({ line, at }) => this._timeline.awaits(at) && !this._timeline.find(line.key)
     );
     if (this._isMarkDue && this._reading) {
       this._isMarkDue = false;
@@ -1320,22 +1506,24 @@ var RoomStore = class extends FeedStore {
     super._notify();
   }
   _makeSnapshot() {
-    var _a, _b, _c;
+    var _a, _b, _c, _d;
     const actions = {
       send: this._send,
       discard: this._discard,
+      remove: this._remove,
       loadOlder: this._loadOlder,
       markRead: this._markRead,
-      retry: this._retry
+      retry: this._retryAll
     };
     if (!this._scope) return __spreadValues({ lines: [], isLoaded: false, hasOlder: false, unread: 0, error: null }, actions);
     const { mark, error: markError } = this._readMark.getSnapshot();
+    const lines = [...this._timeline.lines, ...this._acknowledged.map(({ line }) => line), ...this._queue.lines];
     return __spreadValues({
-      lines: [...this._timeline.lines, ...this._acknowledged.map(({ line }) => line), ...this._queue.lines],
+      lines: lines.map((line) => this._removals.asShown(line)),
       isLoaded: !!this._reading,
       hasOlder: this._timeline.olderLinesMax > 0,
       unread: mark === void 0 ? 0 : this._timeline.countUnread(this._queue.user, mark),
-      error: (_c = (_b = (_a = this._error) != null ? _a : this._queue.error) != null ? _b : this._gap) != null ? _c : markError
+      error: (_d = (_c = (_b = (_a = this._error) != null ? _a : this._removals.error) != null ? _b : this._queue.error) != null ? _c : this._gap) != null ? _d : markError
     }, actions);
   }
 };
@@ -1413,6 +1601,7 @@ var NO_ROOM = constantStore(__spreadProps(__spreadValues({}, NO_FEED), {
   unread: 0,
   send: () => false,
   discard: doNothing,
+  remove: doNothing,
   loadOlder: doNothing,
   markRead: doNothing
 }));
@@ -1435,6 +1624,7 @@ function createSession(connect, options) {
     onClient
   );
   const marks = new ReadMarks(connection, user);
+  const removals = /* @__PURE__ */ new Map();
   const stores = /* @__PURE__ */ new Map();
   function fetchToken() {
     if (outbox.hasOverdueAttempt) throw storeError("unavailable", "waiting for an old attempt to send a line to end");
@@ -1443,6 +1633,10 @@ function createSession(connect, options) {
   function onClient(client, scope) {
     outbox.start(client, scope);
     marks.saving = { client, scope };
+  }
+  function makeRoom(room) {
+    if (!removals.has(room)) removals.set(room, new Removals(connection));
+    return new RoomStore(connection, room, outbox, marks, removals.get(room));
   }
   function shared(name, make) {
     if (!stores.has(name)) {
@@ -1458,7 +1652,7 @@ function createSession(connect, options) {
     connection: () => connection,
     room: (filter) => {
       if (filter === null) return NO_ROOM;
-      return shared(`room ${filter}`, () => new RoomStore(connection, roomOfFilter(filter), outbox, marks));
+      return shared(`room ${filter}`, () => makeRoom(roomOfFilter(filter)));
     },
     presence: (filter) => {
       if (filter === null) return NO_PRESENCE;

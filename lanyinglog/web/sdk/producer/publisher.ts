@@ -4,6 +4,7 @@
  * Calls wait as segments in one queue. While a batch is in flight, segments linger briefly, so that they share the next
  * one. `Sequencer` numbers the batches, and decides what to resend after a leader change. A call with conditions is a
  * batch of its own, because a refusal concerns the whole batch. Only if many wait, they form a joint batch (`joint`).
+ * A call with deletions is always a batch of its own: whether the log takes it depends on the messages that it names.
  *
  * When the routes change, segments move to the publisher of their new log. One that is in flight has to be refused first,
  * and until then that publisher starts no batch, so that no topic's messages overtake each other.
@@ -20,7 +21,7 @@ import { failureOf } from "../network/failure.js"
 import { IdleTimer } from "../network/idle_timer.js"
 import { Joiner, encodeJoint } from "./joint.js"
 import { FRAME_BYTES } from "../network/link.js"
-import type { Routes } from "../routes.js"
+import { type Routes, isDeletion } from "../routes.js"
 import { PacedUploads, SLOW_WINDOW } from "./uploads.js"
 
 /** The size of the send buffer. When it is full, a publish fails. */
@@ -59,6 +60,8 @@ interface Segment {
   order: number
   drafts: Draft[]
   conditions?: Uint8Array
+  /** Whether it shares no batch with other segments, not even a joint one. */
+  _goesAlone: boolean
   bytes: number
   runs: number
   timeout: number
@@ -102,6 +105,9 @@ class SegmentJoiner extends Joiner implements JointRules<Batch> {
   }
 }
 
+/** Whether `segment` stays out of an ordinary batch of several calls. */
+const isUnmergeable = (segment: Segment) => !!segment.conditions || segment._goesAlone
+
 let lastOrder = 0
 
 export class Publisher {
@@ -109,7 +115,7 @@ export class Publisher {
   private _owed = new Set<string>()
   private _queue: Segment[] = []
   private _queuedBytes = 0
-  /** The order of the last call with conditions. Segments up to it do not linger, because no later one can join them. */
+  /** The order of the last unmergeable call. Segments up to it do not linger, because no later one can join them. */
   private _closedThrough = 0
   private _conn: NodeConnection | null = null
   /** The client's newest token when `_conn` opened. */
@@ -174,7 +180,8 @@ export class Publisher {
           reject(result)
         } else resolve(result)
       }
-      this._enqueue({ order: ++lastOrder, drafts, conditions, bytes, runs, timeout, call, settle })
+      const _goesAlone = drafts.some(({ topic }) => isDeletion(topic))
+      this._enqueue({ order: ++lastOrder, drafts, conditions, _goesAlone, bytes, runs, timeout, call, settle })
     })
   }
 
@@ -186,7 +193,7 @@ export class Publisher {
     this._idleTimer._stop()
     this._queue.push(segment)
     this._queuedBytes += segment.bytes
-    if (segment.conditions) this._closedThrough = segment.order
+    if (isUnmergeable(segment)) this._closedThrough = segment.order
     this._watch ??= setInterval(() => this._dropLate(), 1000 * TICK_S)
     if (this._running) this._scheduleSend()
     else void this._run()
@@ -329,7 +336,7 @@ export class Publisher {
       messages += segment.drafts.length
       runs += segment.runs
       if (count && (bytes > bytesMax || messages > this._limits.messages_max || runs > RUNS_MAX)) break
-      if (count && (segment.conditions || this._queue[0].conditions)) break
+      if (count && (isUnmergeable(segment) || isUnmergeable(this._queue[0]))) break
       count++
     }
     if (!IS_MINI && this._conn!.welcome.joint && this._sequencer._windowMax >= WINDOW)

@@ -1,7 +1,7 @@
 /** The message that sends a notification. It follows format/notifications.py, and a test compares the two. */
 import { type MessageOptions, type Payload, topicToken } from "../batch.js"
 import { toBytes } from "../codec.js"
-import { badRequest, checkOptions } from "../errors.js"
+import { badRequest, checkOptions, described } from "../errors.js"
 import { toJson } from "../json.js"
 import { PRINTABLE, WORD } from "../platform/platform.js"
 import type { Ack } from "../producer/publisher.js"
@@ -52,6 +52,7 @@ const isText = (value: unknown, pattern: RegExp, bytesMax = Infinity) =>
   !/[\ud800-\udfff]/u.test(value) &&
   toBytes(value).length <= bytesMax
 
+const isUser = (user: string) => isText(user, /./s, 255) && topicToken(user).length <= 320
 const isName = (value: unknown) => isText(value, /^[\w-]{1,64}$/)
 const isProvider = (value: unknown) => isText(value, /^[a-z][a-z\d_-]{0,31}$/)
 const isUrl = (value: unknown) => isText(value, /^(?!(javascript|data|vbscript):)[^ \0-\x1f\x7f-\x9f]+$/iu)
@@ -89,7 +90,7 @@ export function notification(
   const fields = { title: title || undefined, ...more, wake_after: wakeAfter, silent: silent || undefined }
   const shown = [body || null, url, template, badge, image, sound, actions, wakeAfter]
   const rules: [name: string, isValid: boolean][] = [
-    ["user", isText(user, /./s, 255) && topicToken(user).length <= 320],
+    ["user", isUser(user)],
     ["title", silent || template != null ? !title : isText(title, /\S/)],
     ["body", body == null || (template == null && isText(body, /^/))],
     ["url", isUrl(url ?? "/")],
@@ -111,11 +112,24 @@ export function notification(
   ]
   for (const [name, isValid] of rules)
     if (!isValid) throw badRequest(`invalid ${name} of a notification: see docs/notifications.md`)
+  if (silent && collapse != null)
+    throw badRequest(
+      "a silent notification replaces nothing, so it can't have a collapse key: to take a notification back, use withdraw",
+    )
   // Stored messages have the title in this form. `publishOnce` hashes the payload, so with another form a retry across
   // an upgrade would notify twice.
   const isNew = title && [badge, image, sound, actions, more.overrides, providers].some((field) => field != null)
   const guarded = isNew && { title: { needs: "a newer pusher", text: title } }
   return ["$push.notify", toBytes(toJson({ user, ...fields, ...guarded })), { key: topicToken(user) }]
+}
+
+/** The message that takes the notification `id` back from `user`. It is used like the result of `notification`. */
+export function withdrawal(user: string, id: string): [topic: string, payload: Payload, options?: MessageOptions] {
+  checkOptions(arguments[2])
+  if (!isUser(user)) throw badRequest("invalid user of a notification: see docs/notifications.md")
+  if (!isText(id, /^[\da-f]{16}$/))
+    throw badRequest(`a notification's id has 16 hexadecimal digits in lower case, unlike ${described(id)}`)
+  return ["$push.notify", toBytes(toJson({ user, withdraw: id })), { key: topicToken(user) }]
 }
 
 export const notificationId = (ack: Ack) => ack.timestamp.toString(16).padStart(16, "0")

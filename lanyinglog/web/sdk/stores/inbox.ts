@@ -1,13 +1,14 @@
 /**
  * The user's notifications, read and unread.
  *
- * The inbox's stream decides what is unread. It does not say whether an entry that leaves was read, replaced or
- * cancelled. So such an entry counts as read until the whole list has been fetched again.
+ * The inbox's stream decides what is unread. It does not say whether an entry that leaves was read, replaced,
+ * withdrawn or cancelled. So such an entry counts as read until the whole list has been fetched again.
  */
 import type { Client, ListedEntry } from "../client.js"
 import { type FeedSnapshot, FeedStore } from "./feed.js"
 import { keepTrying } from "./retries.js"
 import type { Scope } from "./scope.js"
+import { closeSystemNotifications } from "./system_notifications.js"
 
 /** How many entries an inbox holds for certain. Beyond that, a new entry may push the oldest out. */
 const INBOX_ENTRIES = 100
@@ -15,6 +16,8 @@ const INBOX_ENTRIES = 100
 const ENTRIES_MAX = 1_000
 /** The pause between two fetches of the list, so that entries that leave together share one. */
 const LIST_PAUSE_S = 0.25
+/** How often the list is fetched again while it comes from a node that lags behind the stream. */
+const RELISTS_MAX = 8
 /** After how long without a node the snapshot has an error. The state of the client does not cover HTTP. */
 const OUTAGE_S = 30
 
@@ -33,6 +36,7 @@ interface Reading {
   readonly entries: Map<string, ListedEntry>
   isListDue: boolean
   isListing: boolean
+  relistsLeft: number
 }
 
 export class InboxStore extends FeedStore<InboxSnapshot> {
@@ -40,7 +44,7 @@ export class InboxStore extends FeedStore<InboxSnapshot> {
 
   protected async _follow(client: Client, scope: Scope): Promise<void> {
     const entries = new Map<string, ListedEntry>()
-    const reading = { client, scope, entries, isListDue: false, isListing: false }
+    const reading = { client, scope, entries, isListDue: false, isListing: false, relistsLeft: 0 }
     const stream = client.push.inbox({
       timeout: OUTAGE_S,
       onCurrent: () => void this._keepListed(reading),
@@ -63,6 +67,7 @@ export class InboxStore extends FeedStore<InboxSnapshot> {
 
   private async _keepListed(reading: Reading): Promise<void> {
     reading.isListDue = true
+    reading.relistsLeft = RELISTS_MAX
     if (reading.isListing) return
     reading.isListing = true
     while (reading.isListDue) {
@@ -79,12 +84,15 @@ export class InboxStore extends FeedStore<InboxSnapshot> {
     const listed = await client.push.notifications()
     if (scope.isEnded) return
     const listedIds = new Set(listed.map((entry) => entry.id))
-    for (const { id } of readBefore) {
-      if (!listedIds.has(id)) entries.delete(id)
-    }
+    const goneIds = readBefore.map(({ id }) => id).filter((id) => !listedIds.has(id))
+    for (const id of goneIds) entries.delete(id)
+    void closeSystemNotifications(goneIds)
     for (const entry of listed) {
       if (entry.read) entries.set(entry.id, entry)
     }
+    // Such a list does not say yet whether the entry was read or withdrawn.
+    const isBehind = listed.some((entry) => !entry.read && entries.get(entry.id)?.read)
+    if (isBehind && reading.relistsLeft-- > 0) reading.isListDue = true
     this._shown = reading
   }
 

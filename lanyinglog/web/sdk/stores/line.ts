@@ -16,8 +16,23 @@ export interface Line {
   /** The log's time. Until the line has come back from the log, it is when the line was typed. */
   readonly time: Date
   readonly status: LineStatus
-  /** Why it has failed, is unknown, or is still pending. */
+  /** Whether the user has asked to remove it, and the log has not answered yet. */
+  readonly isRemoving: boolean
+  /** Why it has failed, is unknown, or is still pending, or why it was not removed. */
   readonly error: StoreError | null
+}
+
+/** Where and when a line was stored. A message has these fields, and so has an ack with its topic. */
+export interface StoredAt {
+  readonly log: string
+  readonly topic: string
+  readonly seq: number
+  readonly timestamp: bigint
+}
+
+/** Copies the fields of `StoredAt`, so that whoever keeps them does not keep the line's text. */
+export function storedAt({ log, topic, seq, timestamp }: StoredAt): StoredAt {
+  return { log, topic, seq, timestamp }
 }
 
 /**
@@ -30,7 +45,7 @@ export function keyOf(topic: string, name: string): string {
 
 export function lineOfMessage(message: Message, key: string): Line {
   const { topic, text, time } = message
-  return { key, author: authorOfTopic(topic), text, time, status: "sent", error: null }
+  return { key, author: authorOfTopic(topic), text, time, status: "sent", isRemoving: false, error: null }
 }
 
 /**

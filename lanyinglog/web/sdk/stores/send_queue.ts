@@ -6,7 +6,7 @@
  * 3. If either of these can't be saved, the line leaves the storage, so that no later page takes it for new.
  */
 import { type StoreError, asError, storeError } from "./errors.js"
-import { type Line, type LineStatus, keyOf, newName } from "./line.js"
+import { type Line, type LineStatus, type StoredAt, keyOf, newName } from "./line.js"
 import type { SavedLine, SavedLines } from "./saved_lines.js"
 import { escapeUser } from "./users.js"
 
@@ -26,8 +26,8 @@ export interface QueuedLine extends SavedLine {
 
 export interface QueueListener {
   onChange(): void
-  /** Called when `line` has left the queue, because the log has it at `timestamp`. */
-  onSent(line: Line, timestamp: bigint): void
+  /** Called when `line` has left the queue, because the log has stored it. */
+  onSent(line: Line, at: StoredAt): void
 }
 
 /** When the earliest attempt began that may have stored `line`, or `Infinity`. */
@@ -154,12 +154,12 @@ export class SendQueue {
   }
 
   /** Removes the line with this `key`, whatever its status was, and reports it as sent, because the log has it. */
-  confirm(key: string, timestamp: bigint): void {
+  confirm(key: string, at: StoredAt): void {
     const line = this._find(key)
     if (!line) return
     this._remove(line)
     const sent: Line = { ...this._asShown(line), status: "sent", error: null }
-    for (const listener of this.listeners) listener.onSent(sent, timestamp)
+    for (const listener of this.listeners) listener.onSent(sent, at)
   }
 
   /** Removes the failed or unknown line with this `key`. It leaves a pending line, which some tab may be sending. */
@@ -216,6 +216,7 @@ export class SendQueue {
       text: line.text,
       time: new Date(line.typedAtMs),
       status: statusOf(line),
+      isRemoving: false,
       error: line.stoppedBy ?? line.lastError,
     }
   }

@@ -7,7 +7,7 @@
  */
 import type { Client, HistoryPage } from "../client.js"
 import { asError, isRefusal, storeError } from "./errors.js"
-import { NAME_HEADER, keyOf } from "./line.js"
+import { NAME_HEADER, keyOf, storedAt } from "./line.js"
 import { keepTrying } from "./retries.js"
 import type { Scope } from "./scope.js"
 import { type QueuedLine, type SendQueue, firstAttemptAtMs } from "./send_queue.js"
@@ -113,7 +113,7 @@ export class Sender {
     this._publishing = line
     try {
       const [ack] = await this._client.publishOnce(line.name, [[topic, line.text, { headers }]], options)
-      this._queue.confirm(keyOf(topic, line.name), ack.timestamp)
+      this._queue.confirm(keyOf(topic, line.name), storedAt({ ...ack, topic }))
     } catch (error) {
       if (asError(error).outcome === "definite") withdrawAttempt()
       throw error
@@ -130,7 +130,7 @@ export class Sender {
     for (;;) {
       const page: HistoryPage = await this._client.history(topic, { limit, before })
       const stored = page.messages.find((message) => message.headers[NAME_HEADER] === line.name)
-      if (stored) this._queue.confirm(keyOf(topic, line.name), stored.timestamp)
+      if (stored) this._queue.confirm(keyOf(topic, line.name), storedAt(stored))
       if (stored || !page.more) return -Infinity
       limit -= page.messages.length
       if (!limit) return page.messages[0].time.getTime()

@@ -6,6 +6,7 @@ import { type InboxSnapshot, InboxStore } from "./inbox.js"
 import { Outbox } from "./outbox.js"
 import { type PresenceSnapshot, PresenceStore } from "./presence.js"
 import { ReadMarks } from "./read_marks.js"
+import { Removals } from "./removals.js"
 import { type RoomSnapshot, RoomStore } from "./room.js"
 import type { LineStorage } from "./saved_lines.js"
 import type { Scope } from "./scope.js"
@@ -50,6 +51,7 @@ const NO_ROOM = constantStore<RoomSnapshot>({
   unread: 0,
   send: () => false,
   discard: doNothing,
+  remove: doNothing,
   loadOlder: doNothing,
   markRead: doNothing,
 })
@@ -78,6 +80,7 @@ export function createSession(connect: Connect, options: SessionOptions): Sessio
     onClient,
   )
   const marks = new ReadMarks(connection, user)
+  const removals = new Map<string, Removals>()
   const stores = new Map<string, Store<unknown>>()
 
   function fetchToken(): ReturnType<TokenSource> {
@@ -89,6 +92,11 @@ export function createSession(connect: Connect, options: SessionOptions): Sessio
   function onClient(client: Client, scope: Scope): void {
     outbox.start(client, scope)
     marks.saving = { client, scope }
+  }
+
+  function makeRoom(room: string): RoomStore {
+    if (!removals.has(room)) removals.set(room, new Removals(connection))
+    return new RoomStore(connection, room, outbox, marks, removals.get(room)!)
   }
 
   function shared<Snapshot>(name: string, make: () => LazyStore<Snapshot>): Store<Snapshot> {
@@ -106,7 +114,7 @@ export function createSession(connect: Connect, options: SessionOptions): Sessio
     connection: () => connection,
     room: (filter) => {
       if (filter === null) return NO_ROOM
-      return shared(`room ${filter}`, () => new RoomStore(connection, roomOfFilter(filter), outbox, marks))
+      return shared(`room ${filter}`, () => makeRoom(roomOfFilter(filter)))
     },
     presence: (filter) => {
       if (filter === null) return NO_PRESENCE

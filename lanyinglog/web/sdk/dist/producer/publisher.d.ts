@@ -4,6 +4,7 @@
  * Calls wait as segments in one queue. While a batch is in flight, segments linger briefly, so that they share the next
  * one. `Sequencer` numbers the batches, and decides what to resend after a leader change. A call with conditions is a
  * batch of its own, because a refusal concerns the whole batch. Only if many wait, they form a joint batch (`joint`).
+ * A call with deletions is always a batch of its own: whether the log takes it depends on the messages that it names.
  *
  * When the routes change, segments move to the publisher of their new log. One that is in flight has to be refused first,
  * and until then that publisher starts no batch, so that no topic's messages overtake each other.
@@ -12,7 +13,7 @@ import { type Draft } from "../batch.js";
 import type { Frame } from "../codec.js";
 import { LanyingError } from "../errors.js";
 import { type RouteKeeper, type Servers } from "../network/discovery.js";
-import type { Routes } from "../routes.js";
+import { type Routes } from "../routes.js";
 export interface Ack {
     /** The log that stores the message, and in which `seq` counts. */
     log: string;
@@ -42,7 +43,7 @@ export declare class Publisher {
     private _owed;
     private _queue;
     private _queuedBytes;
-    /** The order of the last call with conditions. Segments up to it do not linger, because no later one can join them. */
+    /** The order of the last unmergeable call. Segments up to it do not linger, because no later one can join them. */
     private _closedThrough;
     private _conn;
     /** The client's newest token when `_conn` opened. */

@@ -9,7 +9,7 @@ export interface InboxOptions {
     signal?: Signal;
     /** Called once everything that was unread at the start has been yielded, and again after each reconnect. */
     onCurrent?: () => void;
-    /** Called when an entry that was yielded is read, here or on another device, or is replaced or cancelled. */
+    /** Called when an entry that was yielded is read, here or on another device, or is replaced, withdrawn or cancelled. */
     onRemoved?: (id: string) => void;
 }
 export interface InboxEntry {

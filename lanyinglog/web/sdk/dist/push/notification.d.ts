@@ -45,4 +45,6 @@ export interface NotifyOptions extends RichOptions {
  * `silent`, the options take the place of the title.
  */
 export declare function notification(user: string, titleOrOptions: string | NotifyOptions, given?: NotifyOptions): [topic: string, payload: Payload, options?: MessageOptions];
+/** The message that takes the notification `id` back from `user`. It is used like the result of `notification`. */
+export declare function withdrawal(user: string, id: string): [topic: string, payload: Payload, options?: MessageOptions];
 export declare const notificationId: (ack: Ack) => string;

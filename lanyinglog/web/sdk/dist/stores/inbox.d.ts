@@ -1,8 +1,8 @@
 /**
  * The user's notifications, read and unread.
  *
- * The inbox's stream decides what is unread. It does not say whether an entry that leaves was read, replaced or
- * cancelled. So such an entry counts as read until the whole list has been fetched again.
+ * The inbox's stream decides what is unread. It does not say whether an entry that leaves was read, replaced,
+ * withdrawn or cancelled. So such an entry counts as read until the whole list has been fetched again.
  */
 import type { Client, ListedEntry } from "../client.js";
 import { type FeedSnapshot, FeedStore } from "./feed.js";

@@ -12,9 +12,20 @@ export interface Line {
     /** The log's time. Until the line has come back from the log, it is when the line was typed. */
     readonly time: Date;
     readonly status: LineStatus;
-    /** Why it has failed, is unknown, or is still pending. */
+    /** Whether the user has asked to remove it, and the log has not answered yet. */
+    readonly isRemoving: boolean;
+    /** Why it has failed, is unknown, or is still pending, or why it was not removed. */
     readonly error: StoreError | null;
 }
+/** Where and when a line was stored. A message has these fields, and so has an ack with its topic. */
+export interface StoredAt {
+    readonly log: string;
+    readonly topic: string;
+    readonly seq: number;
+    readonly timestamp: bigint;
+}
+/** Copies the fields of `StoredAt`, so that whoever keeps them does not keep the line's text. */
+export declare function storedAt({ log, topic, seq, timestamp }: StoredAt): StoredAt;
 /**
  * Returns the key of the line `name`. It includes the author's topic, so a member who copies the name of another's line
  * can't stand in for it.

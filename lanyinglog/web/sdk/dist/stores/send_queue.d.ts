@@ -6,7 +6,7 @@
  * 3. If either of these can't be saved, the line leaves the storage, so that no later page takes it for new.
  */
 import { type StoreError } from "./errors.js";
-import { type Line } from "./line.js";
+import { type Line, type StoredAt } from "./line.js";
 import type { SavedLine, SavedLines } from "./saved_lines.js";
 export declare const UNSENT_LINES_MAX = 100;
 export interface QueuedLine extends SavedLine {
@@ -22,8 +22,8 @@ export interface QueuedLine extends SavedLine {
 }
 export interface QueueListener {
     onChange(): void;
-    /** Called when `line` has left the queue, because the log has it at `timestamp`. */
-    onSent(line: Line, timestamp: bigint): void;
+    /** Called when `line` has left the queue, because the log has stored it. */
+    onSent(line: Line, at: StoredAt): void;
 }
 /** When the earliest attempt began that may have stored `line`, or `Infinity`. */
 export declare function firstAttemptAtMs(line: QueuedLine): number;
@@ -56,7 +56,7 @@ export declare class SendQueue {
     /** Stops `line` with `error`, so that no tab sends it again. */
     stop(line: QueuedLine, error: StoreError): void;
     /** Removes the line with this `key`, whatever its status was, and reports it as sent, because the log has it. */
-    confirm(key: string, timestamp: bigint): void;
+    confirm(key: string, at: StoredAt): void;
     /** Removes the failed or unknown line with this `key`. It leaves a pending line, which some tab may be sending. */
     discard(key: string): void;
     private _find;
