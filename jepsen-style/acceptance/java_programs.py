@@ -30,7 +30,8 @@ KEYS = {
     "java-app": "--push --publish java.user.{sub}.> --subscribe java.user.{sub}.> --subscribe java.room.{room}.>"
     " --presence java.room.{room}.> --table-read java.carts:{sub} --table-write java.carts:{sub}",
     "java-shop": "--backend --change-rooms --publish java.> --publish log1.java.> --publish $push.notify"
-    " --subscribe java.> --subscribe log1.java.> --group java.> --table-read java.> --table-write java.>",
+    " --subscribe java.> --subscribe log1.java.> --group java.> --table-read java.> --table-write java.>"
+    " --delete java.> --delete log1.java.>",
 }
 _KEY_OF_USER = {"shop": "java-shop"} | dict.fromkeys(("anna", "李娜", "a.b", "a+b@c"), "java-app")
 _NO_PACKAGES = re.compile(

@@ -68,6 +68,23 @@ public final class Client implements AutoCloseable {
         return batch().add(topic, text).commitOnce(key);
     }
 
+    /**
+     * Deletes a message for all readers, which needs a key with {@code --delete}. It is no error if the message is
+     * already gone, but a seq of another topic fails with {@code bad_batch}. The deletion is itself a message, to
+     * {@code $sys.deleted.} and the topic, and this yields its acknowledgement.
+     */
+    public CompletableFuture<Ack> deleteMessage(String topic, long seq) {
+        return batch().deleteMessage(topic, seq).commit();
+    }
+
+    /**
+     * Takes back the notification that has this id in {@link Ack#notifications}. It leaves the user's inbox, and wakes
+     * no further device. An unknown id is no error.
+     */
+    public CompletableFuture<Ack> withdraw(String user, String id) {
+        return batch().withdraw(user, id).commit();
+    }
+
     /** Begins an atomic batch. */
     public Batch batch() {
         return new Batch(publisher);

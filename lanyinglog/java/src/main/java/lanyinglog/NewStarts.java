@@ -67,7 +67,13 @@ final class NewStarts {
         if (message.has("table")) {
             return "$table." + Json.text(message, "table");
         }
-        return message.has("notify") ? "$push.notify" : Json.text(message, "topic");
+        if (message.has("notify") || message.has("withdraw")) {
+            return "$push.notify";
+        }
+        if (message.has("delete")) {
+            return "$sys.deleted." + Json.text(message, "topic");
+        }
+        return Json.text(message, "topic");
     }
 
     /** A wildcard in the first place counts as matching a reserved topic too, which costs only a wait. */

@@ -62,7 +62,7 @@ public final class Push {
         return inbox(listener, id -> { });
     }
 
-    /** Also yields the id of each such entry that is then read on any device, replaced or cancelled. */
+    /** Also yields the id of each such entry that is then read on any device, replaced, withdrawn or cancelled. */
     public Subscription inbox(Consumer<InboxEntry> listener, Consumer<String> onRemoved) {
         Client.checked(listener);
         transport.tokens.forget(); // it may be the previous user's

@@ -8,7 +8,7 @@ import java.util.TreeMap;
 import org.jetbrains.annotations.Nullable;
 
 /**
- * Messages, changes of rows and notifications that are stored together or not at all. One thread fills it.
+ * Messages, deletions, changes of rows and notifications that are stored together or not at all. One thread fills it.
  *
  * @param <T> the subclass, which each method returns for chaining
  */
@@ -19,6 +19,7 @@ public abstract class Writes<T> {
     final JsonArray conditions = new JsonArray();
     int notifications;
     int increments;
+    int deletions;
 
     Writes() { }
 
@@ -39,6 +40,12 @@ public abstract class Writes<T> {
         JsonObject fields = new JsonObject();
         new TreeMap<>(headers).forEach(fields::addProperty);
         return append(messages, "topic", topic, "payload", payload, "key", key, "headers", fields);
+    }
+
+    /** Deletes a message: see {@link Client#deleteMessage}. If it has another topic, the whole batch fails. */
+    public T deleteMessage(String topic, long seq) {
+        deletions++;
+        return append(messages, "topic", topic, "seq", seq, "delete", true);
     }
 
     /** Sets a row to a text, which must not be empty. */
@@ -79,6 +86,11 @@ public abstract class Writes<T> {
         notification.addProperty("user", user);
         notifications++;
         return append(messages, "notify", notification);
+    }
+
+    /** Takes a notification back: see {@link Client#withdraw}. */
+    public T withdraw(String user, String id) {
+        return append(messages, "withdraw", Json.of("user", user, "id", id));
     }
 
     /** Requires that a row is still as it was read. */

@@ -94,6 +94,41 @@ public class ClusterIT extends Fixture {
     }
 
     @Test
+    public void aDeletionHidesItsMessageAndAWrongOneFailsAlone() throws Exception {
+        String topic = "log1.java." + unique;
+        long rude = shop.publish(topic, "rude").get().seq();
+        long typo = shop.publish(topic, "helo").get().seq();
+        shop.subscribe("$sys.deleted." + topic, message -> seen.add(message.text()));
+        CompletableFuture<Ack> deleted = shop.deleteMessage(topic, rude);
+        CompletableFuture<Ack> wrong = shop.deleteMessage(topic + ".other", typo);
+        CompletableFuture<Ack> edited = shop.batch().deleteMessage(topic, typo).add(topic, "hello").commit();
+        assertFails("bad_batch", true, wrong);
+        assertEquals(deleted.get().seq() + 1, edited.get().seq());
+        assertEquals(rude + " " + typo, seen.take() + " " + seen.take());
+        until(() -> shop.count(topic, 0).get() == 1);
+        assertEquals("hello", shop.history(topic, 50).get().messages().get(0).text());
+
+        closing(shop.work("java." + unique, topic, 1, Collections.singletonMap("from", "first"),
+            (job, result) -> result.deleteMessage(topic, job.seq())));
+        assertEquals("" + (edited.get().seq() + 1), seen.take());
+    }
+
+    @Test
+    public void aWithdrawnNotificationLeavesTheInbox() throws Exception {
+        Push push = closing(RealCluster.as("a.b").build()).push();
+        push.inbox(entry -> seen.add("+" + entry.id()), id -> seen.add("-" + id)).ready().get();
+        String first = shop.batch().notifyUser("a.b", "Paid").commit().get().notifications().get(0);
+        assertEquals("+" + first, seen.take());
+        String second = shop.batch().withdraw("a.b", first).notifyUser("a.b", "Due").commit().get()
+            .notifications().get(0);
+        until(() -> seen.contains("-" + first) && seen.contains("+" + second));
+        shop.withdraw("a.b", second).get();
+        until(() -> push.countUnread().get() == 0);
+        Batch silent = shop.batch().notifyUser("a.b", Json.of("silent", true, "collapse", "x"));
+        assertTrue(assertFails("bad_batch", true, silent.commit()).getMessage().contains("withdraw"));
+    }
+
+    @Test
     public void tablesAreReadWatchedAndGuarded() throws Exception {
         String name = "java.t" + unique;
         Table table = shop.table(name);
