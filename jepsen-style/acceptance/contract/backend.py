@@ -23,7 +23,7 @@ from lanyinglog.net.address import WEB_PORT_OFFSET
 from lanyinglog.pusher.provider_file import ProviderEntry, editing_providers
 
 KEY, ADMIN_KEY, BACKEND_KEY = "contract", "admin", "backend"
-RIGHTS = {right: ["cell.>"] for right in ("publish", "subscribe", "groups", "table_read", "table_write")}
+RIGHTS = {right: ["cell.>"] for right in ("publish", "subscribe", "delete", "groups", "table_read", "table_write")}
 RIGHTS["presence"] = ["cell.>"]
 TIMEOUT_S = 120
 PROMPT_S, PROMPT_TRIES_MAX = 0.03, 5

@@ -5,6 +5,7 @@ A call that must raise is also made without its mistake. Otherwise a driver that
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
@@ -236,6 +237,20 @@ async def exact_count(cell: Cell) -> None:
     require(count == MESSAGES, f"it has counted {count} of {MESSAGES} messages")
     count = await cell.do("count", topic=cell.name, limit=COUNT_LIMIT)
     require(count == COUNT_LIMIT, f"it has counted {count} with a limit of {COUNT_LIMIT}")
+
+
+async def wrong_deletion(cell: Cell) -> None:
+    """A deletion with the seq of another topic fails, and the calls around it do not."""
+    kept, deleted = await cell.backend.client.publish_many(cell.name, ["tea", "coffee"])
+    await cell.connect()
+    _, error, _ = await asyncio.gather(
+        cell.do("delete_message", topic=cell.name, seq=deleted.seq),
+        cell.error_of("delete_message", topic=f"{cell.name}.other", seq=kept.seq),
+        cell.do("publish", topic=cell.name, text="milk"),
+    )
+    require(error.get("code") == "bad_batch" and error.get("definite") is True, f"it has failed with {error}")
+    await cell.do("delete_message", topic=cell.name, seq=deleted.seq)  # it is gone, which is no error
+    await cell.require_stored(cell.name, ["tea", "milk"])
 
 
 async def failed_transaction(cell: Cell) -> None:

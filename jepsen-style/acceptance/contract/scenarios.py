@@ -513,4 +513,5 @@ SCENARIOS = (
     Scenario(handlers.lost_commit_reply, ["worker"], since=5),
     Scenario(starts.start_beyond_end, ["subscriber", "worker"], since=5),
     Scenario(starts.zoneless_start, ["subscriber", "worker"], why_not=_takes_no_time, since=5),
+    Scenario(calls.wrong_deletion, ["publisher"], since=6),
 )

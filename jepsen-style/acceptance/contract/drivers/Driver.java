@@ -51,7 +51,7 @@ public class Driver {
     }
 
     public static void main(String[] arguments) throws Exception {
-        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 5,"
+        System.out.println("{\"transport\": \"http\", \"tokens\": true, \"version\": 6,"
             + " \"starts_at_times\": [\"worker\"],"
             + " \"affinity\": true, \"finishes_calls\": true, \"lacks\": " + new Gson().toJson(LACKS) + "}");
         Map<String, Driver> instances = new HashMap<>();
@@ -128,6 +128,8 @@ public class Driver {
                 return DONE;
             case "publish":
                 return client.publish(text(line, "topic"), text(line, "text"));
+            case "delete_message":
+                return client.deleteMessage(text(line, "topic"), line.get("seq").getAsLong());
             case "update":
                 String table = text(line, "table");
                 return client.table(table).get("count").thenCompose(row -> {

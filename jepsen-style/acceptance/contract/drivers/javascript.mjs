@@ -55,6 +55,7 @@ class Instance {
   broadcast_at = ({ audience, text, at }) => this.client.broadcasts.send(audience, text, { at })
   replace_audience = ({ audience, users }) => this.client.audiences.add(audience, users, { replace: true })
   publish_price = ({ topic, price }) => this.client.publish(topic, { lines: [{ price: Number(price) }] })
+  delete_message = ({ topic, seq }) => this.client.deleteMessage(topic, seq)
   publish_once = ({ key, topic, text }) => this.once(key, [topic, text])
   notify_once = ({ key, user, text }) => this.once(key, this.notification(user, text))
 
@@ -173,7 +174,7 @@ const transport = kind === "tcp" ? "tcp" : "http"
 lacks[kind].reused_timer_key = "only Python can name a delayed message"
 lacks[kind].zoneless_timer = "publishLater takes only a Date, which is never ambiguous"
 lacks[kind].failed_block = "only Python has a publisher's block"
-say({ version: 5, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
+say({ version: 6, transport, tokens: true, keeps_token: kind === "sse", pipelines: true, lacks: lacks[kind] })
 const instances = new Map()
 for await (const text of createInterface(process.stdin)) {
   const line = JSON.parse(text)

@@ -116,6 +116,9 @@ class Instance:
     def publish_price(self, topic: str, price: str) -> Any:
         return self.client.publish(topic, {"lines": [{"price": float(price)}]})
 
+    def delete_message(self, topic: str, seq: int) -> Any:
+        return self.client.delete_message(topic, seq)
+
     def count(self, topic: str, **limit: int) -> Any:
         return self.client.count(topic, **limit)
 
@@ -363,7 +366,7 @@ async def main(kind: type[Instance]) -> None:
             answer["result"] = await getattr(instance, op)(**arguments)
 
     lacks = {"inbox": NO_USER, "device": NO_USER}
-    say(version=5, transport="tcp", tokens=False, starts_at_times=["subscriber", "worker"], lacks=lacks)
+    say(version=6, transport="tcp", tokens=False, starts_at_times=["subscriber", "worker"], lacks=lacks)
     while text := await asyncio.to_thread(sys.stdin.readline):
         line = json.loads(text)
         user = line.pop("client")
