@@ -1,4 +1,4 @@
-"""Four recipes for a shop or a class. Copy what you need: each function takes a client from `lanyinglog.sync`."""
+"""Three recipes for a shop or a class. Copy what you need: each function takes a client from `lanyinglog.sync`."""
 
 from __future__ import annotations
 
@@ -41,50 +41,6 @@ def buy_seat(client: Client, seat: str, user: str) -> bool:
     return ticket is not None and ticket.text == user
 
 
-# ---------------------------------------------------------------------------- a teacher who takes one message away
-def post(client: Client, room: str, author: str, text: str) -> str:
-    """Returns the message's id. That ends its topic, so it can be purged alone. One batch serves some 500 members."""
-    id = secrets.token_hex(8)
-    topic = f"{room_topic('room.{room}.chat.{sub}', room, author)}.{id}"
-    told = [user for user in client.rooms.members(room) if user != author]
-    with client.batch() as batch:
-        batch.add(topic, text)
-        batch.put("posts", id, {"room": room, "topic": topic, "told": told})
-        for user in told:
-            batch.notify(user, f"{author} in {room}", body=text[:200], collapse=id)
-    return id
-
-
-def take_away(client: Client, teacher: str, id: str) -> None:
-    """Removes a message from the history, from open pages and from inboxes. If it is interrupted, call it again."""
-    if (row := client.table("posts").get(id)) is None:
-        return
-    found = row.json()
-    if client.rooms.of(teacher).get(found["room"]) != "teacher":
-        raise PermissionError(f"{teacher} is no teacher of that room")
-    client.purge(found["topic"])  # first, or a page that opens now could load the message and miss its removal
-    with client.batch() as batch:
-        batch.add(room_topic("room.{room}.removed", found["room"]), id)
-        batch.delete("posts", id)
-        for user in found["told"]:
-            batch.notify(user, "A message was removed", collapse=id)  # replaces the text, also on devices
-
-
-def open_page(client: Client, room: str) -> Iterator[list[str]]:
-    """Yields what a page shows, after each change. JavaScript has the same calls."""
-    chat, removed = room_topic("room.{room}.chat.>", room), room_topic("room.{room}.removed", room)
-    page = client.history(chat)
-    shown = {message.topic.rpartition(".")[2]: message.text for message in page.messages}
-    yield list(shown.values())
-    with client.subscribe([chat, removed], start=page.next) as messages:
-        for message in messages:
-            if message.topic == removed:
-                shown.pop(message.text, None)
-            else:
-                shown[message.topic.rpartition(".")[2]] = message.text
-            yield list(shown.values())
-
-
 # ------------------------------------------------ unread counts that skip one's own messages and follow other devices
 def mark_read(client: Client, room: str, user: str, seq: int) -> None:
     """Moves the user's mark to ``seq``, and tells the other devices. A device that lags can't move it back."""
@@ -101,9 +57,9 @@ def mark_read(client: Client, room: str, user: str, seq: int) -> None:
 def unread_counts(client: Client, room: str, user: str) -> Iterator[int]:
     """Yields the number of unread messages, up to 100, now and whenever it may have changed."""
     key, chat = room_topic("{sub}.{room}", room, user), room_topic("room.{room}.chat", room)
-    of_all, own = f"{chat}.>", f"{chat}.{topic_token(user)}.>"
+    of_all, own = f"{chat}.*", f"{chat}.{topic_token(user)}"
     seq = client.newest_seq()
-    with client.subscribe([room_topic("room.{room}.>", room), f"read.{key}"], start=seq + 1) as changes:
+    with client.subscribe([of_all, f"$sys.deleted.{of_all}", f"read.{key}"], start=seq + 1) as changes:
         while True:
             mark = client.table("read-marks").get(key)
             last_read = int(mark.value) if mark else 0

@@ -172,7 +172,8 @@ def submit(page: Browser, form: str, text: str) -> None:
 
 def click(page: Browser, label: str, beside: str = "") -> None:
     page.run(f"""[...document.querySelectorAll("nav button, section:not([hidden]) button")]
-        .find((one) => one.textContent.startsWith("{label}") && one.parentNode.textContent.includes("{beside}"))
+        .filter((one) => one.textContent.startsWith("{label}"))
+        .find((one) => (one.closest("li") ?? one).textContent.includes("{beside}"))
         .click()""")
 
 
@@ -243,3 +244,22 @@ def test_a_teacher_and_two_pupils_use_the_classroom(cluster: Cluster, page: Brow
         page.value("window.isOld = true; location.reload()")
         page.wait("!window.isOld")
         wait_for_texts(page, "nav button", ["Chess club", "三年级1"], "document")
+
+        # Jörg may only recall his own message, and the teacher may delete any.
+        page.turn_to(jorg)
+        submit(page, ".say", "Tippfehler")
+        wait_for_texts(page, said, [*lesson[-50:], markup, "Hallo", "Tippfehler"])
+        offered = f"[...{ROOM}.querySelectorAll('.chat li button')].filter((button) => button.offsetParent)"
+        assert page.value(f"{offered}.map((button) => button.textContent)") == ["Recall", "Recall"]
+        page.turn_to(teacher)
+        wait_for_texts(page, "nav button", ["Chess club", "三年级2"], "document")
+        page.turn_to(jorg)
+        click(page, "Recall", "Tippfehler")
+        page.turn_to(teacher)
+        wait_for_texts(page, "nav button", ["Chess club", "三年级1"], "document")
+        click(page, "三年级")
+        click(page, "Delete", "Hallo")
+        click(page, "Recall", markup)
+        page.turn_to(jorg)
+        wait_for_texts(page, said, lesson[-50:])
+        until(lambda: not client.push.inbox("Anna") and not client.push.inbox("李娜"))

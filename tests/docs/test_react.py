@@ -30,7 +30,7 @@ PROBE = """<script>
   console.error = (...words) => complain(words.join(" "))
   addEventListener("error", (event) => complain(event.message))
   addEventListener("unhandledrejection", (event) => complain(event.reason.stack))
-  const lines = () => [...document.querySelectorAll("li")].map((line) => line.textContent.trim())
+  const lines = () => [...document.querySelectorAll("li > span")].map((line) => line.textContent.trim())
   new MutationObserver(() => {
     const texts = lines().map((line) => line.replace(/ \\(.*/, ""))
     if (new Set(texts).size < texts.length) complain(`a line is shown twice: ${texts}`)
@@ -80,6 +80,14 @@ class Page(Browser):
         button = f"[...document.querySelectorAll('button')].find((button) => button.textContent === '{label}')"
         self.wait(f"!!{button}")
         self.run(f"{button}.click()")
+
+    def button_of(self, line: str) -> str:
+        """An expression for the button beside ``line``, which is null if it has none."""
+        return f"document.querySelectorAll('li')[lines().indexOf({json.dumps(line)})]?.querySelector('button')"
+
+    def click_beside(self, line: str, label: str) -> None:
+        self.wait(f"{self.button_of(line)}?.textContent === '{label}'")
+        self.run(f"{self.button_of(line)}.click()")
 
     def send(self, text: str) -> None:
         self.wait("document.forms.length")
@@ -153,6 +161,31 @@ def use_every_hook(school: School) -> None:
     anna.wait_for_text("Notifications (0)The trip is on Friday")
     newest_of_ben = str(school.stored()[-2].timestamp)
     until(lambda: school.client.table("last-read").get("anna.room.7b.chat").text == newest_of_ben)
+
+
+def recall_and_remove(school: School) -> None:
+    anna, ben = school.anna, school.ben
+    for text in "typo", "rude", "spam":
+        ben.send(text)
+    school.expect("ben typo", "ben rude", "ben spam")
+    anna.wait_for_text("3 unread")
+    assert ben.value(f"{ben.button_of('anna good morning')} === null")
+    ben.click_beside("ben typo", "Recall")
+    anna.click_beside("ben rude", "Remove")
+    anna.wait_for_text("1 unread")
+    school.lines[-3:] = ["ben spam"]
+    school.expect()
+
+
+def miss_a_deletion(school: School) -> None:
+    spam = school.stored()[-1]
+    school.network.go_offline()
+    school.ben.wait_for_text("ben is reconnecting")
+    school.client.delete_message(spam.topic, spam.seq)
+    school.network.go_online()
+    school.anna.wait("!document.body.textContent.includes('unread')")
+    school.lines.remove("ben spam")
+    school.expect()
 
 
 def remount(school: School) -> None:
@@ -256,6 +289,8 @@ def kill_the_leader(school: School) -> None:
 def test_the_classroom_shows_every_line_once_and_in_order(guide: Guide) -> None:
     school = School(guide)
     use_every_hook(school)
+    recall_and_remove(school)
+    miss_a_deletion(school)
     remount(school)
     first_tab = school.anna.tab
     go_offline_with_two_tabs(school)

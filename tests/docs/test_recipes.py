@@ -36,32 +36,18 @@ def test_a_held_seat_is_sold_only_to_its_holder_or_becomes_free(client):
     assert not recipes.buy_seat(client, "A2", "anna") and not recipes.hold_seat(client, "A1", "ben")
 
 
-def test_a_teacher_takes_a_message_from_history_pages_and_inboxes(client):
-    def inbox():
-        return [entry.notification.body for entry in client.push.inbox("cem")]
-
-    client.rooms.replace("7.b", {"王": "teacher", "ben": "", "cem": ""})
-    _, rude = (recipes.post(client, "7.b", "ben", text) for text in ("hello", "rude"))
-    until(lambda: inbox() == ["hello", "rude"])
-    with closing(recipes.open_page(client, "7.b")) as page:
-        assert next(page) == ["hello", "rude"]
-        with pytest.raises(PermissionError):
-            recipes.take_away(client, "cem", rude)
-        recipes.take_away(client, "王", rude)
-        assert next(page) == next(recipes.open_page(client, "7.b")) == ["hello"]
-    until(lambda: inbox() == ["hello", None])
-
-
 def test_unread_counts_skip_own_messages_and_follow_another_device(client):
-    for author in ("ben", "a.b", "ben"):
-        recipes.post(client, "8a", author, "hello")
+    for author in ("ben", "a%2Eb", "ben"):
+        client.publish(f"room.8a.chat.{author}", "hello")
     with closing(recipes.unread_counts(client, "8a", "a.b")) as counts:
         assert next(counts) == 2
         recipes.mark_read(client, "8a", "a.b", client.newest_seq())
         recipes.mark_read(client, "8a", "a.b", 1)
         assert next(counts) == 0
-        recipes.post(client, "8a", "ben", "again")
+        seq = client.publish("room.8a.chat.ben", "again").seq
         assert next(counts) == 1
+        client.delete_message("room.8a.chat.ben", seq)
+        assert next(counts) == 0
 
 
 def test_only_an_unread_notification_is_mailed(client):

@@ -1,4 +1,4 @@
-import type { SyntheticEvent } from "react"
+import { type SyntheticEvent, useEffect, useState } from "react"
 import { roomTopic } from "lanyinglog"
 import { LanyingProvider, useConnection, useInbox, usePresence, useRoom, useTable } from "lanyinglog/react"
 
@@ -19,6 +19,17 @@ export function Classroom({ user, room }: { user: string; room: string }) {
   )
 }
 
+/** The user's role in `room`. The cluster enforces it, and the page only hides the buttons that it would refuse. */
+function useRole(room: string) {
+  const { client, state } = useConnection()
+  const [role, setRole] = useState<string>()
+  useEffect(() => {
+    if (state !== "connected") return
+    client?.rooms.of().then((roles) => setRole(roles.get(room)), console.warn) // it asks again after an outage
+  }, [client, state, room])
+  return role
+}
+
 function Room({ user, room }: { user: string; room: string }) {
   const filter = roomTopic("room.{room}.chat.*", room)
   const connection = useConnection()
@@ -27,6 +38,7 @@ function Room({ user, room }: { user: string; room: string }) {
   const homework = useTable("homework", roomTopic("{room}.", room))
   const inbox = useInbox()
   const error = connection.error ?? chat.error ?? online.error ?? homework.error ?? inbox.error
+  const isTeacher = useRole(room) === "teacher"
 
   function retry() {
     connection.client?.wake()
@@ -66,10 +78,17 @@ function Room({ user, room }: { user: string; room: string }) {
         <div>
           {chat.hasOlder && <button onClick={chat.loadOlder}>Load older</button>}
           <ol>
-            {chat.lines.map(({ key, author, text, status, error }) => (
+            {chat.lines.map(({ key, author, text, status, isRemoving, error }) => (
               <li key={key} className={status} title={error?.message}>
-                <b>{author}</b> {text} {status !== "sent" && <i>({status}) </i>}
+                <span>
+                  <b>{author}</b> {text} {status !== "sent" && <i>({status})</i>}
+                </span>
                 {["failed", "unknown"].includes(status) && <button onClick={() => chat.discard(key)}>Discard</button>}
+                {status === "sent" && (author === user || isTeacher) && (
+                  <button disabled={isRemoving} onClick={() => chat.remove(key)}>
+                    {author === user ? "Recall" : "Remove"}
+                  </button>
+                )}
               </li>
             ))}
           </ol>
