@@ -406,6 +406,17 @@ def test_messages_are_found_by_time_and_paged_both_ways_and_shown_exactly(cluste
         browser.run("prefix.value = 'paged.a'; prefix.dispatchEvent(new Event('input'))")
         browser.wait("/^paged.a63/.test(document.querySelector('#topic-list').textContent)")
 
+        with sync.connect(cluster.server) as client:
+            deletion = client.delete_message("paged.a", acks[0].seq)
+        browser.run("prefix.value = '$sys.deleted.paged'; prefix.dispatchEvent(new Event('input'))")
+        browser.wait("document.querySelector('#topic-list a')?.textContent === '$sys.deleted.paged.a'")
+        browser.run("document.querySelector('#browse').elements.at.value = ''")
+        browser.run("document.querySelector('#topic-list a').click()")
+        browser.wait(f"{seqs} === '{deletion.seq}'")
+        browser.run("document.querySelector('#messages details').open = true")
+        browser.wait(f"document.querySelector('#messages pre')?.textContent === '{acks[0].seq}'")
+        browser.wait("document.querySelector('#messages .fate').textContent.includes('No group')")
+
 
 @needs("Chromium")
 @pytest.mark.parametrize(
