@@ -144,6 +144,15 @@ await check({
     deepEqual(cluster.texts, ["other"])
     match(tab.now.error.message, /was not removed: .* restored/)
   },
+  async "a line in the room's former log is not reported as removed"({ cluster, open, pass }) {
+    write(cluster, "anna", "a")
+    const tab = await open()
+    cluster.log = "chat"
+    tab.now.remove(tab.now.lines[0].key)
+    await pass()
+    equal(tab.shown, "a sent")
+    match(tab.now.error.message, /was not removed: .* replaced/)
+  },
   async "remove discards a failed line, and refuses a pending one"({ cluster, storage, open, pass }) {
     const tab = await open()
     cluster.faults.push(() => Promise.reject(failure("forbidden")))
