@@ -49,10 +49,16 @@ const cases = {
     const texts = async (filter) => (await client.history(filter)).messages.map(({ text }) => text)
     assert.deepEqual([await texts(topic), await texts("plain.around")], [["kept", "hello"], ["1", "2"]])
 
+    // A room sends a line again if it can't find it, which must not bring a deleted one back.
+    const send = async () => (await client.publishOnce("line-1", [["plain.own.anna", "rude"]]))[0]
+    await client.deleteMessage("plain.own.anna", (await send()).seq)
+    assert.deepEqual([(await send()).duplicate, await texts("plain.own.anna")], [true, []])
+
     for (const seq of [0, 1.5, "7", undefined, 7n]) await assert.rejects(client.deleteMessage(topic, seq), /a seq is/)
     await assert.rejects(client.deleteMessage(undefined, 1), { code: "bad_request" })
-    for (const bad of ["$table.plain", "$sys.deleted.a", "plain.*"])
+    for (const bad of ["$table.plain", "$sys.deleted.a"])
       await assert.rejects(backend.deleteMessage(bad, 1), { code: "bad_topic" })
+    await assert.rejects(backend.deleteMessage("plain.*", 1), /has the wildcard/)
     assert.throws(() => client.subscribe(`$sys.deleted.${topic}x`), /has 256 bytes/)
   },
   async members() {

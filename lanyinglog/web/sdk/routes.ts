@@ -27,7 +27,7 @@ export interface LogInfo {
 type Tokens = string[]
 
 const tokensOf = (filter: string) => filter.split(".")
-export const isDead = (filter: string) => filter.startsWith("$dead.")
+export const isDead = (filter: string) => subjectOf(filter).startsWith("$dead.")
 const isWild = (token: string) => token === "*" || token === ">"
 
 /** Whether a topic exists that matches both filters. */
@@ -100,9 +100,8 @@ export class Routes {
 
   /** The logs that can have a topic which matches one of `filters`, in the order of `names`. */
   logsOf(filters: string[]): string[] {
-    const subjects = filters.map(subjectOf)
-    const found = new Set(subjects.some(isDead) ? this.names : [])
-    for (const asked of subjects.map(tokensOf)) {
+    const found = new Set(filters.some(isDead) ? this.names : [])
+    for (const asked of filters.map(subjectOf).map(tokensOf)) {
       const met = this._patterns.filter(([, pattern]) => overlap(pattern, asked))
       for (const [log, pattern] of met) if (isInPart(log, pattern, asked)) found.add(log.name)
       const patterns = met.map(([, pattern]) => pattern)

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources d95971d52f3b3297 */
+/* lanyinglog, Apache-2.0, sources 900773174d8d7f40 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
