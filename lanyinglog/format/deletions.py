@@ -26,14 +26,14 @@ DELETIONS_MAX = 1_024
 _SEQ = re.compile(rb"[1-9][0-9]{0,18}")
 
 
-class Target(NamedTuple):
-    """The message that a deletion names."""
+class MessageRef(NamedTuple):
+    """The topic and the seq of a message, such as the *target* of a deletion."""
 
     topic: str
     seq: int
 
 
-class Deletion(NamedTuple):
+class DeletionMessage(NamedTuple):
     """A deletion, as a message of a batch."""
 
     topic: str
@@ -42,14 +42,14 @@ class Deletion(NamedTuple):
     headers: None = None
 
 
-def deletion(topic: str, seq: int) -> Deletion:
+def deletion(topic: str, seq: int) -> DeletionMessage:
     """The message that deletes the message ``seq`` of ``topic``. Raises `BadTopic`, `BadRequest` or `TypeError`."""
     check_deletable(topic)
     if isinstance(seq, bool) or not isinstance(seq, int):
         raise TypeError(f"the seq of a message must be a whole number, like message.seq, not {seq!r:.99}")
     if not 1 <= seq <= SEQ_MAX:
         raise BadRequest(f"the seq of a message must be from 1 to {SEQ_MAX}, not {seq}")
-    return Deletion(DELETED_PREFIX + topic, b"%d" % seq)
+    return DeletionMessage(DELETED_PREFIX + topic, b"%d" % seq)
 
 
 def check_deletable(topic: str) -> str:
@@ -64,7 +64,7 @@ def check_deletable(topic: str) -> str:
     raise error
 
 
-def targets_of_run(topic: str, encoded: bytes, start: int, stop: int, count: int) -> list[Target]:
+def targets_of_run(topic: str, encoded: bytes, start: int, stop: int, count: int) -> list[MessageRef]:
     """What the ``count`` deletions name that are in the run from ``start`` to ``stop``, whose CRC32C is checked.
 
     Raises `BadBatch` unless they are valid. The state machine calls this, so new rules need a feature level.
@@ -78,16 +78,16 @@ def targets_of_run(topic: str, encoded: bytes, start: int, stop: int, count: int
     is_complete = 1 + 4 * len(lengths) + sum(lengths) == len(body)
     if body[0] or not is_complete or not all(map(_is_seq, payloads)):
         raise BadBatch("a deletion has a seq in decimal digits as its payload, and neither a key nor headers")
-    return [Target(subject, int(payload)) for payload in payloads]
+    return [MessageRef(subject, int(payload)) for payload in payloads]
 
 
 def _is_seq(payload: bytes) -> bool:
     return _SEQ.fullmatch(payload) is not None and int(payload) <= SEQ_MAX
 
 
-def targets_of_runs(encoded: bytes, runs: Iterable[SkimmedRun]) -> list[Target]:
+def targets_of_runs(encoded: bytes, runs: Iterable[SkimmedRun]) -> list[MessageRef]:
     """What the deletions among the ``runs`` of one batch name. Raises `BadBatch`."""
-    targets: list[Target] = []
+    targets: list[MessageRef] = []
     for topic, count, start, stop in runs:
         if not topic.startswith(DELETED_PREFIX):
             continue
@@ -97,7 +97,7 @@ def targets_of_runs(encoded: bytes, runs: Iterable[SkimmedRun]) -> list[Target]:
     return targets
 
 
-def targets_of(batch: BatchView) -> list[Target]:
+def targets_of(batch: BatchView) -> list[MessageRef]:
     """What the deletions in a client's ``batch`` name. Raises `BadBatch`."""
     targets = targets_of_runs(batch.encoded, ((run.topic, run.count, run.start, run.stop) for run in batch.runs))
     for topic, _ in targets:

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 import trio
 
 from lanyinglog.errors import Trimmed, UnknownGroup
-from lanyinglog.format.deletions import Target
+from lanyinglog.format.deletions import MessageRef
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.routes import overlap
@@ -63,7 +63,7 @@ class HiddenJobs:
                 active.note_purges(self._reader.purged)
             await self.settle(name, self.delivered(name))
 
-    async def settle_deleted(self, targets: Sequence[Target]) -> None:
+    async def settle_deleted(self, targets: Sequence[MessageRef]) -> None:
         """Settles the jobs of all groups whose messages are among the deleted ``targets``."""
         seqs = {target.seq for target in targets}
         topics = {target.topic for target in targets}

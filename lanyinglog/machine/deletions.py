@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from lanyinglog.errors import BadRequest, BadTopic, ProtocolError
 from lanyinglog.format import codec
-from lanyinglog.format.deletions import Target
+from lanyinglog.format.deletions import MessageRef
 from lanyinglog.format.topics import check_filter
 from lanyinglog.machine.deleted_seqs import NONE_DELETED, SEQ_BYTES, DeletedSeqs
 from lanyinglog.machine.purge import FILTERS_MAX
@@ -71,13 +71,13 @@ class Deletions:
         """By number, oldest first."""
         self.last_purge = 0
         """The number of the newest purge."""
-        self.recent: RecentChanges[Target] = RecentChanges()
+        self.recent: RecentChanges[MessageRef] = RecentChanges()
         self.rows_changed = 0
         """An upper bound of the leaves that the next checkpoint has to write."""
         self._stored = NONE_DELETED  # the set as of the last checkpoint
         self._changes: dict[bytes, bytes | None] = {}
 
-    def delete(self, targets: Sequence[Target], *, first_seq: int, last_seq: int) -> None:
+    def delete(self, targets: Sequence[MessageRef], *, first_seq: int, last_seq: int) -> None:
         """Applies the deletions of a batch that ends at ``last_seq``, in a log that begins at ``first_seq``."""
         new = [target for target in targets if first_seq <= target.seq <= last_seq and target.seq not in self.seqs]
         self.seqs = self.seqs.with_seqs(target.seq for target in new)

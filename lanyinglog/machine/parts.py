@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from lanyinglog.format.deletions import Target
+from lanyinglog.format.deletions import MessageRef
 from lanyinglog.format.levels import COMPACTION_SINCE, HOLD_SINCE, RECEIPTS_SINCE, UNLIMITED_TOPICS_SINCE
 from lanyinglog.format.lineage import Lineage
 from lanyinglog.format.mqtt_sessions import OUTBOX, RETAINED_TABLE
@@ -190,7 +190,7 @@ class StateParts:
             if run.table == RETAINED_TABLE:
                 self.mqtt.note_retained(run.keys, stored.first_seq + stored.count - 1)
 
-    def delete_messages(self, targets: Sequence[Target], stored: Stored) -> None:
+    def delete_messages(self, targets: Sequence[MessageRef], stored: Stored) -> None:
         last_seq = stored.first_seq + stored.count - 1
         self.deletions.delete(targets, first_seq=self.log_start.first_seq, last_seq=last_seq)
         self._update_hidden()

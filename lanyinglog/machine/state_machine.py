@@ -28,7 +28,7 @@ from lanyinglog.errors import BadBatch, BadRequest, LanyingError, Lost, TooManyT
 from lanyinglog.format import codec
 from lanyinglog.format.batch import SkimmedBatch, SkimmedRun, owner_of, sender_of
 from lanyinglog.format.conditions import Attempt
-from lanyinglog.format.deletions import Target, targets_of_runs
+from lanyinglog.format.deletions import MessageRef, targets_of_runs
 from lanyinglog.format.levels import (
     ALIASES_SINCE,
     AUDIT_SINCE,
@@ -165,7 +165,7 @@ class StateMachine(StateParts):
         if sender and self.level < OWNERS_SINCE:
             return BadBatch("the log's feature level does not support batches with an owner yet")
         changes: BatchChanges = ()
-        targets: Sequence[Target] = ()
+        targets: Sequence[MessageRef] = ()
         for topic, _, _, _ in batch_runs:
             if topic.startswith("$"):
                 try:
@@ -186,10 +186,12 @@ class StateMachine(StateParts):
             self.delete_messages(targets, result)
         return result
 
-    def _parse_effects(self, entry: bytes, batch_runs: Sequence[SkimmedRun]) -> tuple[BatchChanges, Sequence[Target]]:
+    def _parse_effects(
+        self, entry: bytes, batch_runs: Sequence[SkimmedRun]
+    ) -> tuple[BatchChanges, Sequence[MessageRef]]:
         """The changes to tables and the deletions in a batch. Raises `BadBatch` if one is invalid."""
         changes: BatchChanges = ()
-        targets: Sequence[Target] = ()
+        targets: Sequence[MessageRef] = ()
         if self.level >= TABLES_SINCE:
             changes = parse_changes(entry, batch_runs)
         if self.level >= DELETIONS_SINCE:

@@ -141,6 +141,16 @@ def test_a_withdrawn_notification_leaves_every_row_at_once_and_wakes_nothing(pus
     assert "withdrawn " in push.why("anna", id)
 
 
+@pytest.mark.parametrize(
+    "stage", [waiting_for_the_app, held_by_the_planner, held_by_the_limiter, held_by_a_sender, waiting_for_a_retry]
+)
+def test_a_forgotten_users_notification_leaves_its_timer_at_once(push, stage):
+    stage(push)
+    push.command("forget", "anna")
+    push.run()
+    assert tables_with(push, TEXT) == []
+
+
 def test_the_default_wait_ends_by_itself_and_costs_no_entry_in_the_index(push):
     id = push.notify("anna", TEXT, wake_after=None)
     push.run()

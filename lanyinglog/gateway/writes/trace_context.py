@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping, Sequence
 
 from lanyinglog.format.batch import MESSAGE_BYTES_MAX
-from lanyinglog.format.deletions import Deletion
+from lanyinglog.format.deletions import DeletionMessage
 from lanyinglog.format.tables import Change
 
 PARENT, STATE = "traceparent", "tracestate"
@@ -50,7 +50,7 @@ def traced(items: Sequence[Item], context: Mapping[str, str]) -> Sequence[Item]:
 def _traced(item: Item, context: Mapping[str, str]) -> Item:
     topic, payload, key, headers = item
     headers = headers or {}
-    if isinstance(item, Change | Deletion):
+    if isinstance(item, Change | DeletionMessage):
         return item
     if len(headers) > _HEADERS_MAX or any(name.lower() == PARENT for name in headers):
         return item

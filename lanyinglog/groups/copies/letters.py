@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from lanyinglog.format.dead_letters import origin_in
-from lanyinglog.format.deletions import Target
+from lanyinglog.format.deletions import MessageRef
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.lineage import SEQ_MAX
 from lanyinglog.format.results import Page
@@ -26,8 +26,8 @@ _THROUGH = attrgetter("through")
 class Letter(NamedTuple):
     """A dead letter, and the message whose copy it is."""
 
-    own: Target
-    origin: Target
+    own: MessageRef
+    origin: MessageRef
 
 
 async def letters_in(page: Page) -> list[Letter]:
@@ -36,7 +36,7 @@ async def letters_in(page: Page) -> list[Letter]:
     for item in page.items:
         run = await decode(item)
         if run is not None:
-            letters.append(Letter(Target(run.topic, item.first_seq), Target(*origin_in(run.headers(0)))))
+            letters.append(Letter(MessageRef(run.topic, item.first_seq), MessageRef(*origin_in(run.headers(0)))))
     return letters
 
 
@@ -62,7 +62,7 @@ class LetterSearch:
         self._reader = reader
         self._stretches = [_Stretch(0, 0)]
 
-    async def copies_of(self, targets: Collection[Target]) -> list[Target]:
+    async def copies_of(self, targets: Collection[MessageRef]) -> list[MessageRef]:
         """The dead letters that can be read, and that are copies of one of ``targets``."""
         await self._read_new()
         seqs = sorted(target.seq for target in targets)

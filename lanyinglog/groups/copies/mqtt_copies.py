@@ -18,7 +18,7 @@ from lanyinglog.errors import Busy, Conflict, Trimmed
 from lanyinglog.format.batch import CODEC_AT, MESSAGES_MAX, encode_batch, encode_in_parts, parse_batch, topic_in
 from lanyinglog.format.conditions import Condition, encode_conditions
 from lanyinglog.format.decoded_run import DecodedRun
-from lanyinglog.format.deletions import Target
+from lanyinglog.format.deletions import MessageRef
 from lanyinglog.format.levels import DELETIONS_SINCE
 from lanyinglog.format.mqtt_sessions import HEADER_PREFIX, OUTBOX_PREFIX, RETAIN_HEADER, RETAINED_TABLE
 from lanyinglog.format.results import Item
@@ -57,13 +57,13 @@ class Original(NamedTuple):
 class MqttCopy(NamedTuple):
     """A message in ``main`` that is the copy of one with ``topic`` and ``payload``."""
 
-    own: Target
+    own: MessageRef
     timestamp: int
     topic: str
     payload: bytes | memoryview
 
 
-async def originals_among(reader: LogReader, targets: Sequence[Target]) -> list[Original]:
+async def originals_among(reader: LogReader, targets: Sequence[MessageRef]) -> list[Original]:
     """Those of the deleted ``targets`` that MQTT has published, as far as they are not erased yet."""
     wanted = set(targets)
     seqs = sorted(target.seq for target in wanted)
@@ -82,7 +82,7 @@ async def originals_among(reader: LogReader, targets: Sequence[Target]) -> list[
     return originals
 
 
-async def _originals_in(item: Item, wanted: set[Target]) -> list[Original]:
+async def _originals_in(item: Item, wanted: set[MessageRef]) -> list[Original]:
     topic = topic_in(item.run)
     indexes = [index for index in range(item.count) if (topic, item.first_seq + index) in wanted]
     run = await decode(item) if indexes else None
@@ -109,7 +109,7 @@ async def copies_in(item: Item) -> list[MqttCopy]:
         return []
     copies = []
     for index in range(run.count):
-        own, timestamp = Target(run.topic, item.first_seq + index), item.timestamp + index
+        own, timestamp = MessageRef(run.topic, item.first_seq + index), item.timestamp + index
         payload = run.payload_view(index)
         if not payload:
             continue
@@ -208,7 +208,7 @@ class MqttCopies:
         changes = [copy.own.seq for copy in copies if copy.own.topic == RETAINED_TOPIC]
 
         def is_its_row(row: Row) -> bool:
-            as_copy = MqttCopy(Target(RETAINED_TOPIC, row.seq), row.timestamp, row.key, row.value)
+            as_copy = MqttCopy(MessageRef(RETAINED_TOPIC, row.seq), row.timestamp, row.key, row.value)
             if not _is_of(as_copy, original):
                 return False
             if changes:

@@ -19,7 +19,7 @@ import trio
 
 from lanyinglog.errors import BadRequest, LanyingError, NotLeader, UnknownGroup
 from lanyinglog.format.batch import topic_in
-from lanyinglog.format.deletions import Target, targets_of_run
+from lanyinglog.format.deletions import MessageRef, targets_of_run
 from lanyinglog.format.groups import DEAD
 from lanyinglog.format.mqtt_sessions import OUTBOX_PREFIX
 from lanyinglog.format.routes import MAIN
@@ -149,7 +149,7 @@ class Sweeper:
             return False
         term = await self._coordinator.term()
         async for page in Pages(self._reader, _DELETIONS, after=after, last_seq=last_seq):
-            targets: list[Target] = []
+            targets: list[MessageRef] = []
             for item in page.items:
                 run = bytes(item.run)
                 targets += targets_of_run(topic_in(run), run, 0, len(run), item.count)
@@ -163,7 +163,7 @@ class Sweeper:
         await self._proposer.commit(KIND_SWEEP, encode_swept(self._swept_seq))
         self._recorded_at = trio.current_time()
 
-    async def _sweep(self, term: CoordinatorTerm, targets: Sequence[Target]) -> None:
+    async def _sweep(self, term: CoordinatorTerm, targets: Sequence[MessageRef]) -> None:
         await term.hidden_jobs.settle_deleted(targets)
         await self._drop_pending(targets)
         originals = {target for target in targets if not is_reserved(target.topic)}
@@ -179,7 +179,7 @@ class Sweeper:
                 topic, digest, timestamp, is_retained, _ = original
                 await self._delete_in_main(topic=topic, digest=digest, timestamp=timestamp, retained=is_retained)
 
-    async def _drop_pending(self, targets: Sequence[Target]) -> None:
+    async def _drop_pending(self, targets: Sequence[MessageRef]) -> None:
         """Takes the dead letters among the deleted ``targets`` off their groups' lists."""
         by_group = defaultdict(list)
         for topic, seq in targets:
@@ -237,7 +237,7 @@ class Sweeper:
                         copies.append(copy.own)
             await self._delete_purged(copies)
 
-    async def _delete_purged(self, copies: Sequence[Target]) -> None:
+    async def _delete_purged(self, copies: Sequence[MessageRef]) -> None:
         if not copies:
             return
         if len(self._state.seqs) + len(copies) > PURGED_COPIES_MAX:

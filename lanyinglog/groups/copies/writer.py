@@ -10,7 +10,7 @@ from operator import attrgetter
 import trio
 
 from lanyinglog.format.batch import encode_batch, encode_in_parts
-from lanyinglog.format.deletions import DELETIONS_MAX, Target
+from lanyinglog.format.deletions import DELETIONS_MAX, MessageRef
 from lanyinglog.format.topics import DELETED_PREFIX
 from lanyinglog.log.proposer import LogProposer
 from lanyinglog.machine.commands import KIND_BATCH
@@ -23,13 +23,13 @@ class DeletionWriter:
         self._producer = b""
         self._number = 0  # of the producer's last batch, or 0 if a new producer is needed
 
-    async def delete(self, targets: Sequence[Target]) -> None:
+    async def delete(self, targets: Sequence[MessageRef]) -> None:
         """Deletes ``targets``, whose topics the caller has read. Raises as `LogProposer.commit` does."""
         for start in range(0, len(targets), DELETIONS_MAX):
             async with self._writing:
                 await self._store(sorted(targets[start : start + DELETIONS_MAX]))
 
-    async def _store(self, targets: Sequence[Target]) -> None:
+    async def _store(self, targets: Sequence[MessageRef]) -> None:
         runs = [
             encode_in_parts(DELETED_PREFIX + topic, [b"%d" % target.seq for target in of_topic])
             for topic, of_topic in groupby(targets, attrgetter("topic"))

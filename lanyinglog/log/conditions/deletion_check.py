@@ -13,7 +13,7 @@ from operator import attrgetter
 
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.batch import topic_in
-from lanyinglog.format.deletions import Target
+from lanyinglog.format.deletions import MessageRef
 from lanyinglog.log.applier import Applier
 from lanyinglog.log.page import BoundedPage
 
@@ -23,7 +23,7 @@ _SEQ = attrgetter("seq")
 class DeletionCheck:
     """The check of ``targets`` in the log of ``applier``."""
 
-    def __init__(self, targets: Sequence[Target], applier: Applier) -> None:
+    def __init__(self, targets: Sequence[MessageRef], applier: Applier) -> None:
         self._targets = sorted(targets, key=_SEQ)  # those that are left to check
         self._applier = applier
         self._page: BoundedPage | None = None
@@ -62,7 +62,7 @@ class DeletionCheck:
         del self._targets[: bisect_left(self._targets, seq + 1, key=_SEQ)]
 
 
-def _refusal(target: Target, why: str) -> BadBatch:
+def _refusal(target: MessageRef, why: str) -> BadBatch:
     error = BadBatch(f"the batch deletes message {target.seq} of {target.topic!r}, but {why}")
     error.advice = "give the topic and the seq of one message, as a read or its acknowledgement has them"
     return error

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from lanyinglog.access.rights import Rights
 from lanyinglog.errors import Forbidden, LanyingError
 from lanyinglog.format.mqtt_sessions import StoredSubscription
-from lanyinglog.format.topics import covers
+from lanyinglog.format.topics import covers, subject_of
 from lanyinglog.log.filter_set import FilterSet
 from lanyinglog.log.subscriber_index import SubscriberIndex
 from lanyinglog.mqtt.protocol.names import QUEUE_PREFIX, group_name, is_hidden, log_filter
@@ -63,6 +63,7 @@ def _possible_filter(name: str, rights: Rights) -> AllowedFilter:
 
 
 def _is_of_room(pattern: str, rights: Rights) -> bool:
+    pattern = subject_of(pattern)
     tokens = ((right, right.token_in(pattern)) for right in rights.room_rights if right.kind == "subscribe")
     return any(covers(right.for_token(token), pattern) for right, token in tokens if token and token not in ("*", ">"))
 
