@@ -1,6 +1,6 @@
 """The commands ``list``, ``run``, ``compare``, ``since``, ``single``, ``push``, ``import``, ``mqtt``, ``scale``,
-``calls``, ``compaction``, ``conditions``, ``history``, ``outbox``, ``overload``, ``presence``, ``reads``, ``rooms``,
-``shapes``, ``learning`` and ``report``.
+``calls``, ``compaction``, ``conditions``, ``deletions``, ``history``, ``outbox``, ``overload``, ``presence``,
+``reads``, ``rooms``, ``shapes``, ``learning`` and ``report``.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from benchmarks.commands import (
     calls,
     compaction,
     conditions,
+    deletions,
     history,
     learning,
     mqtt,
@@ -61,7 +62,7 @@ def main(arguments: Sequence[str]) -> int:
         others |= {"conditions": partial(_parts, conditions), "outbox": partial(_parts, outbox)}
         others |= {"history": partial(_parts, history), "presence": partial(_parts, presence)}
         others |= {"rooms": _rooms, "shapes": _shapes, "overload": partial(_parts, overload)}
-        others |= {"compaction": partial(_parts, compaction)}
+        others |= {"compaction": partial(_parts, compaction), "deletions": partial(_parts, deletions)}
         return others.get(options.command, _measure)(options)
     except BenchmarkError as error:
         print(error, file=sys.stderr)
@@ -131,6 +132,8 @@ def _parser(*, with_shapes: bool) -> argparse.ArgumentParser:
     in_parts[paged] = history.PARTS
     aged = commands.add_parser("compaction", help="the disk, reads and restarts of a shop that has aged by three years")
     in_parts[aged] = compaction.PARTS
+    deleted = commands.add_parser("deletions", help="memory, reads and writes after a million messages are deleted")
+    in_parts[deleted] = deletions.PARTS
     watched = commands.add_parser("presence", help="the cost of quiet rooms, and false events after failures")
     in_parts[watched] = presence.PARTS
     crowded = commands.add_parser(

@@ -40,6 +40,7 @@ nav:
           - docs/dead-letters.md
           - docs/message-fate.md
           - docs/delayed-messages.md
+          - docs/deleting-messages.md
           - docs/tables.md
           - docs/conditions.md
           - docs/record.md

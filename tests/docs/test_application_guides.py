@@ -427,3 +427,13 @@ console.log((await client.ask("rights")).user, annas === again, annas === token(
     guide.run("key set anyone")
     guide.run("key revoke")
     until(lambda: status_of_publish(token) == 401)
+
+
+@follows("deleting-messages.md")
+def test_a_message_is_deleted_followed_and_edited(guide: Guide, capsys) -> None:
+    guide.start_node("--no-pusher")
+    capsys.readouterr()
+    for fragment in ("My PIN", "Oops", "We meet at seven"):
+        program = guide.take(fragment)
+        exec(program, {})
+        assert capsys.readouterr().out == program.rpartition("  # ")[2]
