@@ -37,10 +37,11 @@ class Sizes:
     deleted: int = 1_000_000
     untouched: int = 100_000
     calls: int = 500
-    replays: int = 9
+    replays: int = 10
+    rounds: int = 6
 
 
-QUICK = Sizes(deleted=20_000, untouched=50_000, calls=50, replays=3)
+QUICK = Sizes(deleted=20_000, untouched=50_000, calls=50, replays=5, rounds=1)
 
 
 def topic_of(seq: int) -> str:
@@ -100,8 +101,10 @@ class _Chat:
 async def _compare(call: Callable[..., Awaitable[None]], chats: Sequence[_Chat], arguments: Iterable[object]) -> str:
     """Makes ``call`` with each of ``arguments`` in both ``chats``, and describes the median times."""
     took: tuple[list[float], ...] = [], []
+    turns = list(zip(chats, took, strict=True))
     for argument in arguments:
-        for chat, times in zip(chats, took, strict=True):
+        turns.reverse()
+        for chat, times in turns:
             began = time.perf_counter()
             await call(chat, argument)
             times.append(time.perf_counter() - began)
@@ -112,7 +115,7 @@ async def _compare(call: Callable[..., Awaitable[None]], chats: Sequence[_Chat],
 async def _compare_reads(chats: Sequence[_Chat], seqs: range, sizes: Sizes, what: str, log: Log) -> None:
     length = min(len(seqs), sizes.untouched) // sizes.replays // RUN_MESSAGES * RUN_MESSAGES
     replays = [seqs[number * length : (number + 1) * length] for number in range(sizes.replays)]
-    log(f"a replay of {length:,} seqs {what}: {await _compare(_Chat.replay, chats, replays)}")
+    log(f"a replay of {length:,} seqs {what}: {await _compare(_Chat.replay, chats, replays * sizes.rounds)}")
 
 
 async def _measure(with_deletions: _Chat, without: _Chat, sizes: Sizes, log: Log) -> None:
