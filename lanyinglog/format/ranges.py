@@ -7,7 +7,7 @@ takes time in proportion to the ranges that it changes.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from operator import sub
 
 ENDLESS = 1 << 63
@@ -164,3 +164,11 @@ class RangeSet:
             else:
                 result._starts.append(last)
         return result
+
+
+def ranges_of(seqs: Sequence[int]) -> list[Range]:
+    """Sorted ``seqs`` as ranges."""
+    has_gaps = seqs[-1] - seqs[0] >= len(seqs)
+    if has_gaps:
+        return list(RangeSet.of_numbers(seqs))
+    return [(seqs[0], seqs[-1] + 1)]

@@ -18,10 +18,9 @@ import trio
 from lanyinglog.errors import Trimmed, UnknownGroup
 from lanyinglog.format.deletions import MessageRef
 from lanyinglog.format.groups import DEAD
-from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.ranges import RangeSet, ranges_of
 from lanyinglog.format.routes import overlap
 from lanyinglog.format.topics import matcher, subject_of
-from lanyinglog.groups.delivery.ready_queue import ranges_of
 from lanyinglog.groups.group import ActiveGroup
 from lanyinglog.groups.group_reader import GroupReader
 from lanyinglog.groups.work_budget import WorkBudget

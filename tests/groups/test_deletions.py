@@ -8,12 +8,14 @@ import pytest
 import trio
 from support.groups.shop import Shop
 from support.log.compacting_log import compacting_log, messages_in
+from support.mixed_runs import messages_of_delivery
 from support.watermarks import expire
 
 from lanyinglog.errors import BadBatch, BadRequest, StorageFull
 from lanyinglog.format.batch import decode_run, encode_batch, encode_in_parts, parse_batch
 from lanyinglog.format.compression import CODEC_LZ4, CODEC_NONE, CODEC_ZSTD
 from lanyinglog.format.deletions import deletion
+from lanyinglog.format.mixed_run import is_mixed
 from lanyinglog.format.mqtt_sessions import RETAINED_TABLE
 from lanyinglog.groups.coordinator import GroupCoordinator
 from lanyinglog.groups.copies import letters, pages, sweeper
@@ -228,6 +230,20 @@ async def test_the_open_jobs_of_deleted_messages_are_settled_and_none_counts_as_
         assert sorted(delivered) == sorted({*range(first, first + 150)} - {failed, rejected, held, queued})
         assert not chat.shop.unfinished(failed, rejected, held, queued)
         assert (chat.shop.group.missed, chat.pending) == (0, [])
+
+
+async def test_a_message_that_is_deleted_while_it_waits_in_a_stretch_is_in_no_mixed_run(autojump_clock):
+    async with open_chat() as chat:
+        runs = [encode_in_parts(f"orders.{number % 2}", [b"%d" % number]) for number in range(104)]
+        first = (await chat.submit(*runs).wait()).first_seq
+        await (await chat.shop.worker()).take()
+        term = await chat.shop.coordinator.term()
+        assert term.active("billing").dispatcher.ready == 4
+        await chat.delete("orders.1", first + 101)
+        worker = await chat.shop.worker()
+        [run] = await worker.take_mixed()
+        assert is_mixed(run.run)
+        assert [message.payload for message in messages_of_delivery(run)] == [b"100", b"102", b"103"]
 
 
 async def test_deletions_that_a_group_has_not_read_leave_its_buffer_alone(autojump_clock):

@@ -95,6 +95,7 @@ function inflight() {
       const job = it.nextJob(now)
       return job && described(jobs[jobs.push(job) - 1])
     },
+    content: (job) => [text(jobs[job].payload), jobs[job].key && text(jobs[job].key), jobs[job].headers],
     end: (job, kind, delayMs) => it.end(jobs[job], kind, "", delayMs),
     settled_by_transaction: (job, lost) => it.settledByTransaction(jobs[job], lost),
     guard: (job, guarded, inTransaction) => {

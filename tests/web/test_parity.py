@@ -23,6 +23,7 @@ from hypothesis import strategies as st
 from support.docs.protocol_example import EXAMPLE, example
 from support.encoded_runs import INVALID_HEADERS, OutgoingMessage, encode_run, run_with_headers
 from support.groups import worker_protocol
+from support.mixed_runs import packed, small_items, subscribed
 from web.node import needs_node, start
 
 from lanyinglog.client.consumer.cursor import Cursor
@@ -36,7 +37,8 @@ from lanyinglog.errors import BY_CODE, LanyingError
 from lanyinglog.format.batch import Message
 from lanyinglog.format.groups import GroupSettings, Mode
 from lanyinglog.format.lineage import Era
-from lanyinglog.format.ranges import RangeSet
+from lanyinglog.format.mixed_run import encode_mixed
+from lanyinglog.format.ranges import RangeSet, ranges_of
 from lanyinglog.format.results import Item, Stored
 from lanyinglog.format.routes import LogRoute, Routes
 from lanyinglog.format.topics import with_deletions
@@ -430,6 +432,25 @@ def test_both_go_on_with_a_lane_after_a_job_that_the_program_forgot() -> None:
     inflight.end(forgotten, AckKind.ACK)
     inflight.delivered(Deliver(81_000, (DeliveredRun([(8, 9)], 8, 0, 2, run),)), 81)
     assert inflight.next_job(81) is None
+    replay(Noted.lives)
+
+
+@settings(max_examples=5, deadline=None)
+@given(st.lists(small_items(), min_size=10, max_size=20))
+def test_both_read_in_a_mixed_run_what_a_subscriber_reads(histories: list[list[Item]]) -> None:
+    Noted.lives = []
+    for items in histories:
+        messages = packed(items)
+        ranges = ranges_of([message.seq for message in messages])
+        inflight = Noted(None)
+        inflight.joined(Working(GroupSettings((">",)).as_dict(), "an era", 1_000, 0, RangeSet()), 0, 0)
+        inflight.delivered(Deliver(0, (DeliveredRun(ranges, 1, items[0].timestamp, 1, encode_mixed(messages)),)), 0)
+        for index, expected in enumerate(subscribed(items)):
+            job = inflight.next_job(0)
+            assert job is not None
+            assert (job.seq, job.timestamp, job.topic, job.key, job.headers, job.payload) == expected
+            key = None if job.key is None else text(job.key)
+            Noted.lives[-1].note("content", index, outcome=[text(job.payload), key, job.headers])
     replay(Noted.lives)
 
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from msgspec import structs
+
 from lanyinglog.client.consumer.prefetched import PrefetchedJobs
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.groups import Mode
+from lanyinglog.format.mixed_run import PackedMessage
 from lanyinglog.format.ranges import Range
 from lanyinglog.groups import coordinator
 from lanyinglog.groups.delivery import membership, pending_acks, state
@@ -18,7 +21,7 @@ from lanyinglog.groups.delivery.member import Member
 from lanyinglog.groups.delivery.pending_acks import PendingAcks
 from lanyinglog.groups.delivery.ready_queue import ReadyQueue
 from lanyinglog.groups.delivery.reclaiming import Reclaiming
-from lanyinglog.groups.delivery.stretch import Single, Stretch
+from lanyinglog.groups.delivery.stretch import Stretch
 from lanyinglog.machine.delayed import DelayedBatches
 from lanyinglog.machine.groups import Group, Groups
 from lanyinglog.wire.fields import SEQ_MAX
@@ -192,8 +195,8 @@ def order_lost_at_election() -> Sequence[Change]:
 def stretch_without_gaps() -> Sequence[Change]:
     original = Stretch.__init__
 
-    def init(self: Stretch, singles: Sequence[Single]) -> None:
-        original(self, [(seq, *one[1:]) for seq, one in enumerate(singles, singles[0][0])])
+    def init(self: Stretch, messages: Sequence[PackedMessage]) -> None:
+        original(self, [structs.replace(message, seq=seq) for seq, message in enumerate(messages, messages[0].seq)])
 
     return [(Stretch, "__init__", init)]
 

@@ -252,6 +252,7 @@ class WorkerConnection:
             delays_ms=tuple(weak_claims.values()),
             host=_host_name(),
             process=os.getpid(),
+            mixed=True,
         )
         self._transactions.connection_lost()
         problem = f"{conn.address} did not accept the worker"  # a new leader may delay its reply briefly

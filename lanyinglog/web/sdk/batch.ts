@@ -10,6 +10,8 @@ export const BATCH_HEAD_BYTES = 36
 export const RUN_HEAD_BYTES = 20
 export const RUNS_MAX = 1_024
 const DECODED_BYTES_MAX = 64 << 20
+const KIND_RUN = 1
+const KIND_MIXED = 2
 const NO_KEY = 0xffffffff
 const KEYS = 1
 const HEADERS = 2
@@ -144,7 +146,7 @@ export function encodeRun(drafts: Draft[]): Uint8Array {
   const run = join([...heads, ...parts.filter((part) => part !== null)])
   const view = viewOf(run)
   view.setUint32(0, run.length - 4, true)
-  run[8] = 1
+  run[8] = KIND_RUN
   view.setUint16(10, topic.length, true)
   view.setUint32(12, drafts.length, true)
   view.setUint32(16, run.length - RUN_HEAD_BYTES - topic.length, true)
@@ -189,17 +191,21 @@ export function encodeBatch(
   return join([head, ...runs, ...end])
 }
 
-/** Decodes a run, or throws if it is damaged. Message i has seq `firstSeq + i` and time `timestamp + i`. */
-export function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint): Message[] {
+/** Returns the topic, number of messages and decompressed body of a run of `kind`, or throws if it is damaged. */
+function unwrapRun(run: Uint8Array, kind: number): [topic: string, count: number, body: Uint8Array] {
   const view = viewOf(run)
-  if (view.getUint32(0, true) !== run.length - 4 || run[8] !== 1 || crc32c(run.subarray(8)) !== view.getUint32(4, true))
-    throw damaged()
+  if (view.getUint32(0, true) !== run.length - 4 || crc32c(run.subarray(8)) !== view.getUint32(4, true)) throw damaged()
   const bodyAt = RUN_HEAD_BYTES + view.getUint16(10, true)
-  const [count, size] = [view.getUint32(12, true), view.getUint32(16, true)]
-  if (size > DECODED_BYTES_MAX) throw damaged()
+  const size = view.getUint32(16, true)
+  if (run[8] !== kind || size > DECODED_BYTES_MAX) throw damaged()
   const body = [(plain: Uint8Array) => plain, unzstd, unlz4][run[9]](run.subarray(bodyAt), size)
   if (body.length !== size) throw damaged()
-  const topic = toText(run.subarray(RUN_HEAD_BYTES, bodyAt))
+  return [toText(run.subarray(RUN_HEAD_BYTES, bodyAt)), view.getUint32(12, true), body]
+}
+
+/** Decodes a run, or throws if it is damaged. Message i has seq `firstSeq + i` and time `timestamp + i`. */
+export function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint): Message[] {
+  const [topic, count, body] = unwrapRun(run, KIND_RUN)
   const columns = body[0]
   const sets = [1, 2, 2, 3][columns]
   let at = 1 + 4 * count * sets
@@ -216,6 +222,28 @@ export function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint):
     const headers = maps[index]?.length ? storedHeaders(maps[index]!) : {}
     return new Message(firstSeq + index, topic, keys[index] ?? null, headers, payload!, timestamp, index)
   })
+}
+
+export const isMixed = (run: Uint8Array) => run[8] === KIND_MIXED
+
+/** Decodes a mixed run (`format/mixed_run.py`) whose messages have `seqs`, or throws if it is damaged. */
+export function decodeMixed(run: Uint8Array, seqs: number[]): Message[] {
+  const [runTopic, count, body] = unwrapRun(run, KIND_MIXED)
+  let at = 24 * count
+  if (runTopic || count !== seqs.length || at > body.length) throw damaged()
+  const view = viewOf(body)
+  const cut = (length: number) => body.slice(at, (at += length))
+  const messages = seqs.map((seq, index) => {
+    const lengthOf = (value: number) => view.getUint32(8 * count + 16 * index + 4 * value, true)
+    const topic = toText(cut(lengthOf(0)))
+    const payload = cut(lengthOf(1))
+    const key = lengthOf(2) === NO_KEY ? null : cut(lengthOf(2))
+    const headers = lengthOf(3) ? storedHeaders(cut(lengthOf(3))) : {}
+    if (!topic) throw damaged()
+    return new Message(seq, topic, key, headers, payload, view.getBigUint64(8 * index, true), 0)
+  })
+  if (at !== body.length) throw damaged()
+  return messages
 }
 
 /**

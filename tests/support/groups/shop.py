@@ -43,11 +43,19 @@ class ShopWorker:
 
     async def take(self):
         """Returns the seqs that it is given within a second."""
-        await trio.sleep(1)
-        self._term.take(self._active, self._member)  # this only notices a purge, if there was one
-        await trio.sleep(0.1)
-        self._term.take(self._active, self._member)
+        await self._take_runs()
         return sorted(self._member.held)
+
+    async def take_mixed(self):
+        """Offers to read mixed runs, and returns the runs that it is given within a second."""
+        self._member.reads_mixed = True
+        return await self._take_runs()
+
+    async def _take_runs(self):
+        await trio.sleep(1)
+        runs = self._term.take(self._active, self._member)  # this only notices a purge, if there was one
+        await trio.sleep(0.1)
+        return runs + self._term.take(self._active, self._member)
 
     def begin(self, seq):
         self._active.begin(self._member, Begin(RangeSet.of_numbers([seq])))

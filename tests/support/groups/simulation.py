@@ -11,6 +11,7 @@ from lanyinglog.errors import Busy, Lost
 from lanyinglog.format.batch import decode_run
 from lanyinglog.format.decoded_run import DecodedRun
 from lanyinglog.format.groups import Mode
+from lanyinglog.format.mixed_run import messages_of
 from lanyinglog.format.ranges import RangeSet
 from lanyinglog.format.topics import matcher
 from lanyinglog.groups.delivery.backlog import ReadRequest
@@ -56,12 +57,10 @@ class HttpWorker(Worker):
 
 
 def stretch_of(found: list[LoadedRun]) -> LoadedStretch:
-    singles = [
-        (seq, one.timestamp + at, one.run.extract(at, at + 1), one.run.key(at), one.run.size(at, at + 1))
-        for one in found
-        for at, seq in enumerate(one.seqs)
-    ]
-    return LoadedStretch(Stretch(singles), *singles[0][:2])
+    messages = []
+    for loaded in found:
+        messages += messages_of(loaded.run.extract(0, loaded.run.count), loaded.first_seq, loaded.timestamp)
+    return LoadedStretch(Stretch(messages), found[0].first_seq, found[0].timestamp)
 
 
 class GroupSimulation:

@@ -287,7 +287,7 @@ class ProtocolSimulation(GroupSimulation):
             process.name, self.credit, 1 << 20, claims, self.last_seq, self.now, weak_claims
         )
         link.member = member
-        member.connect(self.now, silence_s=math.inf, reports=True, wants=True)
+        member.connect(self.now, silence_s=math.inf, reports=True, wants=True, reads_mixed=True)
         options = self.group.settings.as_dict()
         working = Working(options, None, BEGIN_MS, self.clock, lost, reports=True, fences=True, wants=True)
         self.send(link.to_worker, working)

@@ -4,7 +4,7 @@
  * A port of `client/consumer/prefetched.py`. A lane is a set of messages that must be processed in order. One job per
  * lane runs at a time, and if it fails or is lost, its successors are released.
  */
-import { type Message, decodeRun } from "../batch.js"
+import { type Message, decodeMixed, decodeRun, isMixed } from "../batch.js"
 import { crc32c } from "../codec.js"
 import { uncovered } from "../routes.js"
 import type { DeliveredRun, Ranges } from "./decoding.js"
@@ -54,8 +54,10 @@ export class PrefetchedJobs {
   _add(clock: number, runs: DeliveredRun[], transit: Transit, previous: number): void {
     this._highest = this._previous = previous
     this._updateGaps((heardAt) => (clock > heardAt ? null : heardAt))
-    for (const run of runs)
-      decodeRun(run.run, 0, run.timestamp).forEach((message, index) => this._unpack(transit, run, message, index))
+    for (const run of runs) {
+      const messages = isMixed(run.run) ? decodeMixed(run.run, run.seqs) : decodeRun(run.run, 0, run.timestamp)
+      messages.forEach((message, index) => this._unpack(transit, run, message, index))
+    }
   }
 
   private _unpack(transit: Transit, run: DeliveredRun, message: Message, index: number): void {
@@ -71,7 +73,7 @@ export class PrefetchedJobs {
     const gaps = this._gaps.get(lane)
     gaps?.delete(seq)
     for (const ahead of gaps?.keys() ?? []) if (ahead < seq) return this._refuse(seq, lane)
-    const timestamp = run.timestamp + BigInt(seq - run.firstSeq)
+    const timestamp = isMixed(run.run) ? message.timestamp : run.timestamp + BigInt(seq - run.firstSeq)
     const successors = run.deliveries > 1 && lane !== null ? [...(this._lanes.get(lane) ?? [])] : []
     const job = new Job(this._owner, message, seq, timestamp, run.deliveries, lane, transit)
     job.log = this._log

@@ -134,7 +134,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   ) {
     if (!(credit >= 1 && credit <= HELD_MAX)) throw badRequest(`credit must be 1 to ${HELD_MAX}, not ${credit}`)
     const options = { mode, ...groupOptions(filter, others) }
-    const credits = { credit_messages: credit, heartbeat_ms: 1000 * HEARTBEAT_S, wants: true }
+    const credits = { credit_messages: credit, heartbeat_ms: 1000 * HEARTBEAT_S, wants: true, mixed: true }
     this._demand = new Demand(credit)
     this._header = { group: _group, options, start: parseStart(start)[0], ...credits, ...hostAndProcess() }
     pack(this._header) // so that a number that can't be sent is refused here

@@ -58,6 +58,9 @@ export declare function encodeRuns(drafts: Draft[]): Uint8Array[];
 export declare function encodeBatch(producer: Uint8Array, number: number, runs: Uint8Array[], conditions?: Uint8Array): Uint8Array;
 /** Decodes a run, or throws if it is damaged. Message i has seq `firstSeq + i` and time `timestamp + i`. */
 export declare function decodeRun(run: Uint8Array, firstSeq: number, timestamp: bigint): Message[];
+export declare const isMixed: (run: Uint8Array) => boolean;
+/** Decodes a mixed run (`format/mixed_run.py`) whose messages have `seqs`, or throws if it is damaged. */
+export declare function decodeMixed(run: Uint8Array, seqs: number[]): Message[];
 /**
  * Returns `filter` unless it has a wildcard of MQTT, with which a reader would wait for ever, or is too long. A node
  * would close the connection for that, and a page would retry forever.

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 900773174d8d7f40 */
+/* lanyinglog, Apache-2.0, sources 44ff683eca684589 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

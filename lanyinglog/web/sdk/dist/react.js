@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 900773174d8d7f40 */
+/* lanyinglog, Apache-2.0, sources 44ff683eca684589 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
