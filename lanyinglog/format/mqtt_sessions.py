@@ -51,6 +51,8 @@ SEQ_BYTES = 8
 HEADER_PREFIX = "mqtt-"
 """Begins the headers in which a message keeps what is particular to MQTT."""
 RETAIN_HEADER = "mqtt-retain"
+OUTBOX_HEADER = "mqtt-outbox"
+"""Of a message that has passed through the outbox: the seq of its copy there, a space, and that copy's timestamp."""
 RETAINED_TABLE = "mqtt.retained"
 """Retained messages, keyed by their topic as the log spells it."""
 EXPIRY_HEADER = "mqtt-expiry"

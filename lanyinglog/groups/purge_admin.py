@@ -74,11 +74,13 @@ class PurgeAdmin:
         if self._service.reader.level >= DELETIONS_SINCE:
             await self._sweeper.sweep_purge(purge)
 
-    async def mqtt_copies_delete(self, topic: str, digest: str, timestamp: int, retained: bool) -> dict[str, Any]:
+    async def mqtt_copies_delete(
+        self, topic: str, digest: str, timestamp: int, retained: bool, seq: int | None = None
+    ) -> dict[str, Any]:
         """Deletes the copies in ``main`` of a message that another log has deleted (`Original`)."""
         await self._service.proposer.newest_seq()
         self._service.proposer.require_level(DELETIONS_SINCE, "deleting messages")
-        original = Original(check_topic(topic), digest, timestamp, retained, seq=None)
+        original = Original(check_topic(topic), digest, timestamp, retained, seq)
         await self._sweeper.mqtt_copies.delete_copies_of(original)
         return {}
 

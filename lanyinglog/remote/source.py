@@ -42,9 +42,6 @@ class FeedSource(AppliedLogState, Protocol):
     def purge_changes(self) -> RecentChanges[str]: ...
 
     @property
-    def last_deletion_seq(self) -> int: ...
-
-    @property
     def group_table(self) -> Mapping[str, GroupOptions]: ...
 
     @property

@@ -332,6 +332,15 @@ async def test_a_retained_message_goes_with_its_change_and_a_newer_one_stays(aut
         assert await chat.retained("lamp") == []
 
 
+@pytest.mark.parametrize("deleted", [0, 1, 2])
+async def test_equal_retained_messages_of_one_batch_each_take_their_own_change(autojump_clock, deleted):
+    async with open_chat() as chat:
+        first = await chat.retain(*[("door", b"open")] * 3)
+        await chat.delete("door", first + deleted)
+        assert list(chat.reader.purged.deleted) == [first + deleted, first + 3 + deleted]
+        assert await chat.retained("door") == ([] if deleted == 2 else [b"open"])
+
+
 async def test_a_purge_deletes_the_history_of_its_retained_messages_up_to_a_limit(autojump_clock, monkeypatch):
     history = f"$table.{RETAINED_TABLE}"
     async with open_chat() as chat:

@@ -234,7 +234,7 @@ def _is_known_empty(client: Client, filter: str, logs: Sequence[str]) -> bool:
 @log_option("The same as NAME.")
 @client_options(60.0, "Give up after this long without progress.")
 def compact(name: str | None, log: str | None, servers: Sequence[Address], timeout_s: float, form: str) -> None:
-    """Erase now what is purged, deleted or expired in the log NAME, or in main.
+    """Erase now all that is purged, deleted or expired in a log.
 
     The nodes do that by themselves within about a day. This command waits until each node that is up has overwritten
     the bytes, and says how much the log has shrunk. It removes no message that can be read.

@@ -176,8 +176,10 @@ class Sweeper:
             if self._reader.name == MAIN:
                 await self.mqtt_copies.delete_copies_of(original)
             else:
-                topic, digest, timestamp, is_retained, _ = original
-                await self._delete_in_main(topic=topic, digest=digest, timestamp=timestamp, retained=is_retained)
+                topic, digest, timestamp, is_retained, seq = original
+                await self._delete_in_main(
+                    topic=topic, digest=digest, timestamp=timestamp, retained=is_retained, seq=seq
+                )
 
     async def _drop_pending(self, targets: Sequence[MessageRef]) -> None:
         """Takes the dead letters among the deleted ``targets`` off their groups' lists."""

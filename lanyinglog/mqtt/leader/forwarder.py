@@ -15,8 +15,9 @@ import structlog
 import trio
 
 from lanyinglog.errors import BatchOutOfOrder, LanyingError, Lost, ProducerUnknown
-from lanyinglog.format.batch import Message, decode_run
-from lanyinglog.format.mqtt_sessions import outbox_topic
+from lanyinglog.format.batch import Message, decode_run, encode_in_parts
+from lanyinglog.format.levels import DELETIONS_SINCE
+from lanyinglog.format.mqtt_sessions import OUTBOX_HEADER, outbox_topic
 from lanyinglog.format.routes import LogRoute
 from lanyinglog.log.service import LogService
 from lanyinglog.log_throttle import LogLimiter
@@ -68,7 +69,7 @@ class Forwarder:
         if messages:
             # A restore of ``main`` takes the numbers back, so it must change the producer.
             name = f"mqtt outbox {route.id} {[era.id for era in self._reader.lineage[-1:]]} {progress.since}"
-            producer, runs = hashlib.sha256(name.encode()).digest()[:16], [message.payload for message in messages]
+            producer, runs = hashlib.sha256(name.encode()).digest()[:16], list(map(self._run_of, messages))
             try:
                 stored = await self._client.store_numbered(
                     route.name, producer, progress.number + 1, runs, timeout=STORE_S_MAX
@@ -81,6 +82,14 @@ class Forwarder:
         duty = encode_duty("forwarded", route.id, progress.since, progress.number, through, is_new_producer)
         with suppress(Lost):
             await self._proposer.commit(KIND_MQTT_DUTY, duty)
+
+    def _run_of(self, copy: Message) -> bytes:
+        """The run that is wrapped in ``copy``, with the header by which a deletion finds that copy again."""
+        if self._reader.level < DELETIONS_SINCE:
+            return copy.payload
+        (message,) = decode_run(copy.payload, first_seq=0, timestamp=0)
+        headers = {**message.headers, OUTBOX_HEADER: f"{copy.seq} {copy.timestamp}"}
+        return b"".join(encode_in_parts(message.topic, [message.payload], [message.key], [headers]))
 
     async def _next_batch(self, route: LogRoute, progress: OutboxProgress) -> list[Message]:
         """The waiting messages that fit into a batch. Where the pages end has no effect on that."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from lanyinglog.format.mqtt_sessions import EXPIRY_HEADER, RETAIN_HEADER
+from lanyinglog.format.mqtt_sessions import EXPIRY_HEADER, OUTBOX_HEADER, RETAIN_HEADER
 from lanyinglog.format.topics import TOPIC_BYTES_MAX
 from lanyinglog.mqtt.protocol.fields import PROPERTIES_MAX, STRING_BYTES_MAX, escape_disallowed, is_encodable, is_string
 from lanyinglog.mqtt.protocol.names import log_topic, mqtt_topic
@@ -33,7 +33,7 @@ USER = "mqtt-user"
 """All user properties as JSON, if headers can't hold them: a name is repeated or reserved."""
 KEY = "mqtt-key"
 """The user property that stands for the message's key."""
-_OWN = frozenset((QOS, RETAIN, TEXT, EXPIRY, FROM, USER))
+_OWN = frozenset((QOS, RETAIN, TEXT, EXPIRY, FROM, USER, OUTBOX_HEADER))
 _RESERVED = _OWN | {CONTENT_TYPE, RESPONSE_TOPIC, CORRELATION_DATA}
 _QOS_LEVELS = {"0": 0, "1": 1}
 _EXPIRY_S_MAX = 0xFFFF_FFFF

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Callable
 from typing import NamedTuple
 
 from lanyinglog.errors import BadBatch
@@ -57,6 +58,8 @@ class LogScan(ABC):
         """The seq up to which every message was sent, queued, or is not for this session."""
         self.backlog: deque[Item] = deque()
         """The runs that were read and are not scanned yet."""
+        self.is_outdated: Callable[[], bool] | None = None
+        """Tells whether messages were deleted or purged since the last read. None unless some of that read wait."""
         self.sent_seq = stored.sent_seq
         """No connection has sent a later message above QoS 0."""
 
@@ -132,6 +135,12 @@ class LogScan(ABC):
         """Forgets what was read and not scanned, so the host reads it again."""
         self.backlog.clear()
         self._through = self.scanned
+
+    def read_again(self) -> None:
+        """Has the host read anew all that waits for the client."""
+        self.is_outdated = None
+        self.drop_backlog()
+        self._host.wake()
 
     # --------------------------------------------------------------------------------------------------------- sending
     @abstractmethod

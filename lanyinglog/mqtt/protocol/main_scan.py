@@ -123,6 +123,11 @@ class MainScan(LogScan):
         assert self.retained is not None
         self.retained.offer(page, self.scanned)
 
+    def read_again(self) -> None:
+        if self.retained:
+            self.retained.drop_rows()
+        super().read_again()
+
     def pass_to(self, seq: int) -> None:
         # This repeats `LogScan.pass_to`, to save a call for each new message and subscriber.
         if seq > self.scanned:

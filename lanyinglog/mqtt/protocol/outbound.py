@@ -107,6 +107,9 @@ class Outbound:
         window = self.window
         if window.is_closed:
             return
+        for scan in self._scans:
+            if scan.is_outdated is not None and scan.is_outdated():
+                scan.read_again()  # a slow client must not get a message that was deleted while it waited
         steps = 0
         work_max = self.subscriptions.work + STEP_WORK
         served_bytes_max = self._cache.served_bytes + SERVED_BYTES_AT_ONCE

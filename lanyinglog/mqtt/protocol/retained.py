@@ -89,6 +89,12 @@ class RetainedScan:
             ]
         self._read_after = page.after
 
+    def drop_rows(self) -> None:
+        """Forgets the rows that are not sent yet, so that they are read again."""
+        if self.rows:
+            self.rows.clear()
+            self._read_after = self._sent
+
     def take(self, *, needs_ack: bool) -> None:
         """Moves past the first of `rows`."""
         key = self.rows.popleft().key
@@ -157,6 +163,10 @@ class RetainedScans:
             return None
         keys = KeySet.of(prefix.encode() for scan in scans for prefix in scan.prefixes)
         return RetainedRead(keys, scans[0].read_after or "", scans[-1].seq)
+
+    def drop_rows(self) -> None:
+        for scan in self._unsent.values():
+            scan.drop_rows()
 
     def offer(self, page: RowPage, scanned: int) -> None:
         """Hands the rows that `next_read` has asked for to their scans. An incomplete page for several scans is

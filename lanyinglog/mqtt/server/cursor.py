@@ -69,7 +69,7 @@ class SessionCursor(LogCursor):
             if not self.follow_eras():
                 raise NoLeader(ANOTHER_ERA)
             if self.at_end and self._scan.is_following:
-                self.is_waiting = True
+                self.is_waiting, self._scan.is_outdated = True, None
                 self._notifier.add(self, self._on_woken, _deliver)
                 return False
         try:
@@ -81,9 +81,17 @@ class SessionCursor(LogCursor):
             rules = self.reader.purged.rules
             if isinstance(wanted, LogRead) and wanted.after < rules.highest:
                 self._scan.note_gap(wanted.after + 1, rules)  # the page has what the log's start may have passed since
-            self._offered_at = trio.current_time()
+            self._scan.is_outdated = None
             self._offer(self._selected(page) if isinstance(page, Page) and filters.is_wide else page)
+            self._note_backlog()
         return True
+
+    def _note_backlog(self) -> None:
+        """Notes the moment from which the rest of a page waits for the client."""
+        self._offered_at = trio.current_time()
+        reader = self.reader
+        deleted, purges = reader.last_deletion_seq, reader.purged.filters
+        self._scan.is_outdated = lambda: reader.last_deletion_seq != deleted or reader.purged.filters is not purges
 
     def _selected(self, page: Page) -> Page:
         """``page`` without the runs that only `FilterSet.for_reads` matches, which then need not be decoded. Those for
@@ -115,7 +123,8 @@ class SessionCursor(LogCursor):
             self.after = page.through
         else:
             self._notifier.discard(self)
-            self.is_waiting, self._offered_at = False, trio.current_time()
+            self.is_waiting = False
+            self._note_backlog()
             self._wake()
 
     def _on_woken(self) -> None:
