@@ -2,7 +2,7 @@
 
 A table keeps the newest message for each key. A message on the topic ``$table.NAME`` sets the row of its key, and one
 with an empty payload deletes it. So a change is published, deduplicated and delivered like any other message. Its run
-is never compressed, because every node reads it.
+is never sent compressed, because every node and edge reads it. The log may store it so (`format.stored_runs`).
 
 A *right* is ``TABLE`` or ``TABLE:KEY``. ``TABLE`` may have the wildcards of a filter. ``KEY`` stands for that key, and
 for the keys that continue it after a dot: ``anna`` covers ``anna.theme``, but not ``annabel``.

@@ -21,7 +21,6 @@ from lanyinglog.groups.group import ActiveGroup
 from lanyinglog.log.batcher import Ticket
 from lanyinglog.log.conditions.gate import ConditionalTicket
 from lanyinglog.log.proposer import LogProposer
-from lanyinglog.machine.commands import KIND_TRANSACTION, join_transaction
 from lanyinglog.machine.receipts import Receipts
 from lanyinglog.machine.transaction import Preconditions
 from lanyinglog.wire.fetch import Finished
@@ -81,8 +80,7 @@ async def commit_transaction(
         if proposer.must_wait(batch):
             ticket: Ticket = proposer.transact_if(preconditions, batch)
         else:
-            body = join_transaction(preconditions.encode(), batch.encoded)
-            ticket = proposer.command(KIND_TRANSACTION, body, messages=batch.count)
+            ticket = proposer.transact(preconditions, batch)
     except LanyingError:
         end(())
         raise

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from lanyinglog.errors import BadBatch
 from lanyinglog.format.batch import crc32c, topic_and_count
 from lanyinglog.format.decoded_run import DecodedRun
+from lanyinglog.format.stored_runs import as_read
 from lanyinglog.log.applier import Applier
 from lanyinglog.log.page import BoundedPage
 from lanyinglog.machine.state_machine import locate_runs
@@ -82,6 +83,7 @@ class MessageSample:
     def _checksum(self, topic: str, first_seq: int, timestamp: int, run: bytes) -> int:
         if self._purged.hides(topic, first_seq):
             return 0
+        run = as_read(topic, memoryview(run)).tobytes()  # another node may have read it from its tail
         count = topic_and_count(run, 0)[1]
         deleted = [seq - first_seq for seq in self._purged.deleted.within(first_seq, first_seq + count)]
         if len(deleted) == count:

@@ -24,6 +24,7 @@ from functools import partial
 
 from lanyinglog.format.batch import is_run_of
 from lanyinglog.format.results import Item
+from lanyinglog.format.stored_runs import as_read
 from lanyinglog.log.page import DENSE_RUNS_MIN, BackwardCount, BackwardPage, PageBuilder
 from lanyinglog.log.topic_index.entry_runs import ENTRY_POSTINGS, POSTING_BYTES, stored_runs
 from lanyinglog.log.topic_index.index import TopicIndex
@@ -310,7 +311,7 @@ class History:
                 found = self._checked_run(segment, posting, views, allowance)
                 if found is not None:
                     _, _, timestamp, _, run = found
-                    count.add_stored(Item(first_seq, timestamp, messages, memoryview(run)))
+                    count.add_stored(Item(first_seq, timestamp, messages, as_read(topic, memoryview(run))))
                 work += RUN_WORK + (stop - start) // POSTING_BYTES
             if count.is_done:
                 return

@@ -32,6 +32,7 @@ from lanyinglog.format.deletions import MessageRef, targets_of_runs
 from lanyinglog.format.levels import (
     ALIASES_SINCE,
     AUDIT_SINCE,
+    COMPRESSED_CHANGES_SINCE,
     DELETIONS_SINCE,
     OWNERS_SINCE,
     TABLES_SINCE,
@@ -193,7 +194,7 @@ class StateMachine(StateParts):
         changes: BatchChanges = ()
         targets: Sequence[MessageRef] = ()
         if self.level >= TABLES_SINCE:
-            changes = parse_changes(entry, batch_runs)
+            changes = parse_changes(entry, batch_runs, expands=self.level >= COMPRESSED_CHANGES_SINCE)
         if self.level >= DELETIONS_SINCE:
             targets = targets_of_runs(entry, batch_runs)
         return changes, targets

@@ -11,8 +11,9 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from lanyinglog.format.batch import SkimmedRun, stored_headers
+from lanyinglog.format.batch import CODEC_AT, SkimmedRun, stored_headers
 from lanyinglog.format.results import Stored
+from lanyinglog.format.stored_runs import as_read
 from lanyinglog.format.tables import Row, RunChanges, split_run, table_of
 from lanyinglog.store.table_rows import OWNER_SHIFT, ROW_EXTRA_BYTES, ROW_HEAD, key_prefix
 
@@ -30,12 +31,19 @@ def decode_row(key: bytes, row: bytes) -> Row:
     return Row(key.decode(errors="replace"), row[value_at:], seq, timestamp, headers)
 
 
-def parse_changes(command: bytes, runs: Sequence[SkimmedRun]) -> BatchChanges:
-    """The changes in the ``runs`` of one batch in ``command``. Raises `BadBatch` if one can't be stored."""
+def parse_changes(command: bytes, runs: Sequence[SkimmedRun], *, expands: bool = False) -> BatchChanges:
+    """The changes in the ``runs`` of one batch in ``command``. Raises `BadBatch` if one can't be stored.
+
+    With ``expands``, it accepts the runs that the leader has compressed.
+    """
     changes = []
     before = 0
     for topic, count, start, stop in runs:
-        if (table := table_of(topic)) is not None:
+        table = table_of(topic)
+        if table is not None and expands and command[start + CODEC_AT]:
+            run = as_read(topic, memoryview(command)[start:stop]).tobytes()
+            changes.append((before, split_run(table, run, 0, len(run), count)))
+        elif table is not None:
             changes.append((before, split_run(table, command, start, stop, count)))
         before += count
     return changes
