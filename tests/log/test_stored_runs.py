@@ -83,7 +83,7 @@ async def test_every_read_gives_the_plain_runs_from_memory_entries_and_blocks(au
         filters, before = [USERS, "$push.receipts"], log.node.core.applier.machine.end_bytes
         await log.service.proposer.transact(Preconditions([job]), batch_of(*sent)).wait()
         assert log.node.core.applier.machine.end_bytes - before < len(INDEX)
-        live = log.service.reader.runs_by_topic(after=1)
+        live = log.node.core.applier.tail.runs_by_topic(after=1)
         assert [item.run for item in itertools.chain(*live.values())] == sent
 
         async def check():
