@@ -31,6 +31,7 @@ from lanyinglog.mqtt.protocol.messages import OutboundMessage
 from lanyinglog.mqtt.protocol.names import shared_logs
 from lanyinglog.session.internal_client import InternalClient
 
+UNKNOWN_CHECK_S = 0.1
 SHARED_CREDIT = 512
 """Messages of one group that this node holds at a time, in flight or prefetched."""
 REJOIN_S = 0.5
@@ -159,6 +160,8 @@ class SharedSubscriptions:
 
     def _choose_workers(self, group: str) -> None:
         routes, known = self._reader.routes, self._reader.group_table.get(group)
+        if known is None and group not in self._workers:  # an edge may get its SUBACK before its feed has the group
+            self._nursery.start_soon(self._offer_when_known, group)
         workers = self._workers.setdefault(group, {})
         logs = (MAIN,) if known is None else shared_logs(known.settings.filters, routes)
         if known is not None:
@@ -173,6 +176,14 @@ class SharedSubscriptions:
                 self._nursery.start_soon(workers[name].run, self._client, self._sessions)
         if MAIN in workers:
             workers[MAIN].may_join = MAIN in logs
+
+    async def _offer_when_known(self, group: str) -> None:
+        """Lets the subscribers of ``group`` join it in all of its logs, once this process knows those."""
+        while group in self._workers and group not in self._reader.group_table:  # noqa: ASYNC110
+            await trio.sleep(UNKNOWN_CHECK_S)
+        if in_main := self._workers.get(group, {}).get(MAIN):
+            for subscriber in list(in_main.subscribers):
+                self.offer_room(group, subscriber)
 
     def _ack_timeout_s(self, group: str) -> float:
         known = self._reader.group_table.get(group)
