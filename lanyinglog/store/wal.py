@@ -146,6 +146,14 @@ def _parity(sectors: bytes) -> int:
     return parity
 
 
+class _Record(NamedTuple):
+    """A whole record. ``size`` counts its head and its body, but not its padding and parity."""
+
+    number: int
+    size: int
+    body: bytes
+
+
 class RecoveredWal(NamedTuple):
     """The log's state including the WAL, the entries that are only there, and where the next record goes."""
 
@@ -205,38 +213,69 @@ def read(directory: str, content: bytes | None, stored: LogState) -> RecoveredWa
             f"{directory} is damaged: the wal, which holds the newest entries after a crash, is missing or truncated"
         )
     mark = WalPosition.of(stored)
-    state, entries, at, number, rebuilt = stored, dict[int, Entry](), 0, 0, list[int]()
-    while (record := (intact := _record(content, at, mark)) or _rebuild(content, at, mark)) and record[0] == number:
-        _, size, body = record
+    state = stored
+    entries: dict[int, Entry] = {}
+    rebuilt: list[int] = []
+    at = number = 0
+    while True:
+        intact = _record(content, at, mark)
+        record = intact or _rebuild(content, at, mark)
+        if record is None:  # this is the end of the WAL, or a record whose write a power cut has torn
+            break
+        if record.number != number:  # only a disk that has lost data leaves that, which the check below reports
+            break
         if intact is None:
             rebuilt.append(number)
-        (commit,) = _COMMIT.unpack_from(body)
-        for entry in _entries(body):
-            if entry.index == _VOTE_INDEX:
-                state = state._replace(hard=HardState(entry.term, codec.unpack(entry.command)))
-                continue
-            if entry.index != state.last + 1:
-                raise StoreError(f"{directory} is damaged: in its wal, entry {entry.index} follows entry {state.last}")
-            entries[entry.index] = entry
-            state = state._replace(last=entry.index)
-        state = state._replace(hard=HardState(state.hard.term, state.hard.vote, commit))
-        at, number = at + _in_blocks(size), number + 1
+        state = _replayed(directory, record, state, entries)
+        at += _in_blocks(record.size)
+        number += 1
+    _check_none_follows(directory, content, mark, at=at, number=number)
+    return RecoveredWal(state, entries, at, number, tuple(rebuilt), _torn_bytes(content, mark, at=at, number=number))
+
+
+def _replayed(directory: str, record: _Record, state: LogState, entries: dict[int, Entry]) -> LogState:
+    """Returns the state after ``record``, and adds its entries to ``entries``."""
+    for entry in _entries(record.body):
+        if entry.index == _VOTE_INDEX:
+            state = state._replace(hard=HardState(entry.term, codec.unpack(entry.command)))
+            continue
+        if entry.index != state.last + 1:  # the WAL only appends, because a truncation goes straight to LMDB
+            raise StoreError(f"{directory} is damaged: in its wal, entry {entry.index} follows entry {state.last}")
+        entries[entry.index] = entry
+        state = state._replace(last=entry.index)
+    (commit,) = _COMMIT.unpack_from(record.body)
+    return state._replace(hard=HardState(state.hard.term, state.hard.vote, commit))
+
+
+def _check_none_follows(directory: str, content: bytes, mark: WalPosition, *, at: int, number: int) -> None:
+    """Raises `StoreError` if a record follows the missing record ``number``, whose place is ``at``."""
     for offset in range(at, len(content), BLOCK_BYTES):
         later = _record(content, offset, mark)
-        if later is not None and later[0] > number:
-            raise StoreError(f"{directory} is damaged: its wal has record {later[0]}, but not record {number}")
+        # A record is written only after the one before it was synced. So that one was whole once, and the node may
+        # have acknowledged its entries.
+        if later is not None and later.number > number:
+            raise StoreError(f"{directory} is damaged: its wal has record {later.number}, but not record {number}")
+
+
+def _torn_bytes(content: bytes, mark: WalPosition, *, at: int, number: int) -> int:
+    """The length of the torn record ``number`` at ``at``, or 0 if its head is not there."""
     *head, length, _ = _HEAD.unpack(content[at : at + _HEAD.size].ljust(_HEAD.size, b"\0"))
-    return RecoveredWal(state, entries, at, number, tuple(rebuilt), length if head == [*mark, number] else 0)
+    if head != [*mark, number]:  # these are the bytes of an obsolete record, or zeros
+        return 0
+    return int(length)
 
 
-def _rebuild(content: bytes, at: int, mark: WalPosition) -> tuple[int, int, bytes] | None:
-    """Rebuilds the record at ``at`` from its parity if one sector is wrong, and returns its number, size and body, or
-    None. The wrong sector may be the head, so it tries each size that a record can have.
+def _rebuild(content: bytes, at: int, mark: WalPosition) -> _Record | None:
+    """Rebuilds the record at ``at`` from its parity if one sector is wrong, or returns None. The wrong sector
+    may be the head, so it tries each size that a record can have.
     """
     for size in range(BLOCK_BYTES, RECORD_BYTES_MAX + 1, BLOCK_BYTES):
         blocks = content[at : at + size]
         error = _parity(blocks)
-        for start in range(0, len(blocks), SECTOR_BYTES) if error else ():
+        if not error:  # the parity is right, so no single sector is wrong
+            continue
+        # The parity does not tell which sector is wrong. The CRC32C does, by passing once that one is corrected.
+        for start in range(0, len(blocks), SECTOR_BYTES):
             stop = start + SECTOR_BYTES
             sector = (_parity(blocks[start:stop]) ^ error).to_bytes(SECTOR_BYTES, "little")
             if (record := _record(blocks[:start] + sector + blocks[stop:], 0, mark)) is not None:
@@ -244,18 +283,20 @@ def _rebuild(content: bytes, at: int, mark: WalPosition) -> tuple[int, int, byte
     return None
 
 
-def _record(content: bytes, at: int, mark: WalPosition) -> tuple[int, int, bytes] | None:
-    """Number, size and body of the record at ``at``, if a whole one with this mark is there."""
+def _record(content: bytes, at: int, mark: WalPosition) -> _Record | None:
+    """The record at ``at``, if a whole one with this mark is there."""
     if at + _HEAD.size > len(content):
         return None
     transaction, state, number, length, crc = _HEAD.unpack_from(content, at)
     body = content[at + _HEAD.size : at + _HEAD.size + length]
-    if (transaction, state) != mark or not _COMMIT.size <= len(body) == length:
+    if (transaction, state) != mark:  # LMDB has its entries already
+        return None
+    if not _COMMIT.size <= len(body) == length:
         return None
     covered = content[at : at + _COVERED.size]
-    return (
-        (number, _HEAD.size + length, body) if google_crc32c.extend(google_crc32c.value(covered), body) == crc else None
-    )
+    if google_crc32c.extend(google_crc32c.value(covered), body) != crc:
+        return None
+    return _Record(number, _HEAD.size + length, body)
 
 
 def _entries(body: bytes) -> Iterator[Entry]:

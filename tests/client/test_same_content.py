@@ -1,5 +1,6 @@
 """Under an idempotency key, equal values are the same content, whatever the order within a set or a dict."""
 
+import inspect
 import pickle
 from dataclasses import dataclass
 from typing import Any
@@ -10,7 +11,9 @@ import pytest
 from support.mqtt_machine import MqttMachine
 
 import lanyinglog
+import lanyinglog.sync
 from lanyinglog.client.producer.standalone import batch_once
+from lanyinglog.client.threads import wrappers
 from lanyinglog.client.threads.callers_code import read_any, reader_for
 from lanyinglog.errors import KeyReused
 from lanyinglog.format.batch import encode_batch
@@ -116,7 +119,7 @@ def test_the_payload_and_the_producer_are_those_of_the_unsorted_bytes():
 
 def test_the_blocking_client_passes_a_put_on_as_it_is():
     change = Change.put("t", "k", {"price": 3})
-    assert reader_for("Iterable[BatchItem]")([change])[0] is change
+    assert reader_for("messages")([change])[0] is change
 
 
 def test_a_put_can_be_pickled_although_its_value_cannot():
@@ -126,3 +129,15 @@ def test_a_put_can_be_pickled_although_its_value_cannot():
 
     change = Change.put("t", "k", Local(3))
     assert pickle.loads(pickle.dumps(change)) == change
+
+
+def test_each_payload_and_iterable_of_a_blocking_call_is_read_in_the_callers_thread():
+    classes = [lanyinglog.sync.Client, wrappers.BlockingWrapper]
+    for kind in classes:  # the list grows by the subclasses of each
+        classes += kind.__subclasses__()
+    methods = [one for kind in classes for _, one in inspect.getmembers(kind, inspect.isfunction)]
+    forwarded = [one for one in methods if one.__code__.co_filename == wrappers.__file__]
+    parameters = {item for one in forwarded for item in one.__annotations__.items() if item[0] != "return"}
+    special = {(name, kind) for name, kind in parameters if kind == "Payload" or "Iterable[" in str(kind)}
+    assert len(special) > 8
+    assert {(name, kind) for name, kind in parameters if reader_for(name) is not read_any} == special

@@ -18,18 +18,20 @@ from lanyinglog.text.values import is_data_frame
 _PLAIN = frozenset({bytes, str, int, float, bool, type(None)})
 
 
-def reader_for(annotation: str) -> Callable[[Any], object]:
-    """Returns the function that reads an argument with this ``annotation``.
+def reader_for(parameter: str) -> Callable[[Any], object]:
+    """Returns the function that reads the argument for ``parameter``, which means the same in every blocking call.
 
-    Only the annotation tells: a single payload, such as a model of pydantic, may be iterable too.
+    The argument itself does not tell: a single payload, such as a model of pydantic, may be iterable too.
     """
-    if annotation == "Payload":
-        return serialized
-    if "Iterable[BatchItem]" in annotation:
-        return _read_messages
-    if "Iterable[" in annotation:
-        return _read_many
-    return read_any
+    match parameter:
+        case "payload":
+            return serialized
+        case "messages" | "identified_by":
+            return _read_messages
+        case "conditions" | "devices" | "keys" | "members" | "memberships" | "users":
+            return _read_many
+        case _:
+            return read_any
 
 
 def read_any(argument: object) -> object:

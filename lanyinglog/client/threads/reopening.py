@@ -13,6 +13,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakSet
 
@@ -33,6 +34,17 @@ generation = 0
 """Counts the beginnings and ends of tests. Only they move a client to another cluster."""
 
 
+class _AfterTest(Enum):
+    """What a wrapper has kept from the test that has made it."""
+
+    NOTHING = auto()
+    """No test has made it, or that test has not ended yet."""
+    UNOPENED = auto()
+    """The test has ended without using it. It opens in that test's cluster for whoever stays with the test."""
+    OPENED = auto()
+    """``_opened_by_test`` has its loop and its wrapped object for that test's cluster."""
+
+
 class ReopeningWrapper(BlockingWrapper[A]):
     """A wrapper whose loop and wrapped object come from ``opener``. Its argument overrides the servers, if not None."""
 
@@ -45,7 +57,8 @@ class ReopeningWrapper(BlockingWrapper[A]):
         self._opener = opener
         self._test_servers: str | None = None
         self._made_for = redirection.current_target()
-        self._opened_by_test: dict[str, Any] | None = None  # set at the end of the test that has made this wrapper
+        self._after_test = _AfterTest.NOTHING
+        self._opened_by_test: dict[str, Any] = {}
         notice_fork()
         _wrappers.add(self)
 
@@ -55,9 +68,10 @@ class ReopeningWrapper(BlockingWrapper[A]):
 
     def _opened(self, name: str) -> Any:
         notice_fork()
-        if self._opened_by_test is not None and self._stays_with_test():
-            if not self._opened_by_test:
+        if self._stays_with_test():
+            if self._after_test is _AfterTest.UNOPENED:
                 self._opened_by_test = vars(BlockingWrapper(*self._opener(None)))
+                self._after_test = _AfterTest.OPENED
             return self._opened_by_test[name]
         if name not in (own := vars(self)):
             # Made now, so that it is gevent's if a forked worker has been patched. `setdefault` is atomic.
@@ -75,7 +89,9 @@ class ReopeningWrapper(BlockingWrapper[A]):
             opened._loop.close()
 
     def _stays_with_test(self) -> bool:
-        return self._opened_by_test is not None and stays_with(self._made_for, self._borrowed_loop())
+        if self._after_test is _AfterTest.NOTHING:
+            return False
+        return stays_with(self._made_for, self._borrowed_loop())
 
     def _close(self) -> None:
         """Closes its loop, and opens none for that. It takes no lock, because a finalizer may call it."""
@@ -94,7 +110,7 @@ class ReopeningWrapper(BlockingWrapper[A]):
 
     def _borrowed_loop(self) -> LoopThread | None:
         """The loop of its client, in the test that has made this wrapper."""
-        if self._owns_loop or not self._opened_by_test:
+        if self._owns_loop or self._after_test is not _AfterTest.OPENED:
             return None
         return self._opened_by_test.get("_loop")
 
@@ -107,7 +123,7 @@ def _forget_parent() -> None:
     for wrapper in _wrappers:
         _inherited.append(wrapper._detach())
         _inherited.append(wrapper._opened_by_test)
-        wrapper._opened_by_test = None
+        wrapper._after_test, wrapper._opened_by_test = _AfterTest.NOTHING, {}
         vars(wrapper).pop("_lock", None)
 
 
@@ -159,6 +175,7 @@ def _set_aside(wrapper: ReopeningWrapper[Any]) -> None:
         if client is None or not redirection.is_redirected(client._tasks):
             return  # it is unused or closed, or has the cluster that it names
     wrapper._opened_by_test = opened
+    wrapper._after_test = _AfterTest.OPENED if opened else _AfterTest.UNOPENED
     wrapper._detach()
 
 

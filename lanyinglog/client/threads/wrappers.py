@@ -38,7 +38,7 @@ class BlockingWrapper(Generic[A]):
 
 def blocking_method(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
     """Wraps an async ``method`` in one that blocks until its result is ready."""
-    readers = {name: reader_for(str(kind)) for name, kind in method.__annotations__.items()}
+    readers = {name: reader_for(name) for name in method.__annotations__}
     code = method.__code__
     by_position = {at: readers[name] for at, name in enumerate(code.co_varnames[1 : code.co_argcount])}
 
