@@ -98,7 +98,7 @@ spec:
             httpGet: {path: "/ready?logs=all", port: metrics}
             periodSeconds: 2
             timeoutSeconds: 2
-          # No CPU limit: a throttled leader misses its heartbeats. Each further log is one more process.
+          # No CPU limit: a throttled leader misses its heartbeats. Each additional log is one more process.
           resources:
             requests: {cpu: "1", memory: 1Gi}
           volumeMounts:

@@ -37,7 +37,7 @@ class GivenSeq(NamedTuple):
         return 0
 
     def is_beside(self, main_lineage: Lineage) -> bool:
-        """Whether the jobs may be of a further log of the cluster with that ``main``."""
+        """Whether the jobs may be of an additional log of the cluster with that ``main``."""
         return self.log != MAIN and self.main_lineage in (main_lineage, ())
 
 

@@ -24,7 +24,7 @@ class SeenSeqs:
         ] = {}  # the same with what subscriptions have passed over, which no read waits for
         self._confirmed: dict[int, None] = {}  # seqs that the client has also seen in the newest era, oldest first
         self.foreign_job_at = 0
-        """For ``main``: when the last job of a further log arrived, by `given_jobs.next_moment`."""
+        """For ``main``: when the last job of an additional log arrived, by `given_jobs.next_moment`."""
 
     def note(self, lineage: Lineage | None, seq: int) -> None:
         """Records that a node with ``lineage`` has reported message ``seq``."""

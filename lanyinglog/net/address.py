@@ -23,7 +23,7 @@ PUSHER_METRICS_PORT_OFFSET, METRICS_PORT_OFFSET = 490, 500
 LOG_PORT_OFFSET = 1_000
 """A node's process of the first log after ``main`` listens at the node's client and peer ports plus this."""
 LOG_PORT_STEP = 20
-"""What each further log adds if nodes share a machine, and so have consecutive ports. Otherwise it adds 1."""
+"""What each additional log adds if nodes share a machine, and so have consecutive ports. Otherwise it adds 1."""
 PORT_MAX = 65_535
 EDGE_PORT_OFFSET = 50
 """In a local cluster, the ports of the first edge are those of the first node plus this."""

@@ -146,7 +146,7 @@ def _parity(sectors: bytes) -> int:
     return parity
 
 
-class _Record(NamedTuple):
+class _WalRecord(NamedTuple):
     """A whole record. ``size`` counts its head and its body, but not its padding and parity."""
 
     number: int
@@ -233,7 +233,7 @@ def read(directory: str, content: bytes | None, stored: LogState) -> RecoveredWa
     return RecoveredWal(state, entries, at, number, tuple(rebuilt), _torn_bytes(content, mark, at=at, number=number))
 
 
-def _replayed(directory: str, record: _Record, state: LogState, entries: dict[int, Entry]) -> LogState:
+def _replayed(directory: str, record: _WalRecord, state: LogState, entries: dict[int, Entry]) -> LogState:
     """Returns the state after ``record``, and adds its entries to ``entries``."""
     for entry in _entries(record.body):
         if entry.index == _VOTE_INDEX:
@@ -265,7 +265,7 @@ def _torn_bytes(content: bytes, mark: WalPosition, *, at: int, number: int) -> i
     return int(length)
 
 
-def _rebuild(content: bytes, at: int, mark: WalPosition) -> _Record | None:
+def _rebuild(content: bytes, at: int, mark: WalPosition) -> _WalRecord | None:
     """Rebuilds the record at ``at`` from its parity if one sector is wrong, or returns None. The wrong sector
     may be the head, so it tries each size that a record can have.
     """
@@ -283,7 +283,7 @@ def _rebuild(content: bytes, at: int, mark: WalPosition) -> _Record | None:
     return None
 
 
-def _record(content: bytes, at: int, mark: WalPosition) -> _Record | None:
+def _record(content: bytes, at: int, mark: WalPosition) -> _WalRecord | None:
     """The record at ``at``, if a whole one with this mark is there."""
     if at + _HEAD.size > len(content):
         return None
@@ -296,7 +296,7 @@ def _record(content: bytes, at: int, mark: WalPosition) -> _Record | None:
     covered = content[at : at + _COVERED.size]
     if google_crc32c.extend(google_crc32c.value(covered), body) != crc:
         return None
-    return _Record(number, _HEAD.size + length, body)
+    return _WalRecord(number, _HEAD.size + length, body)
 
 
 def _entries(body: bytes) -> Iterator[Entry]:

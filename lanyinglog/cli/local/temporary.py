@@ -36,7 +36,7 @@ END_S_MAX = 10.0
 """How long a spawned program gets to exit after SIGTERM."""
 LOG_LINES = 20
 _LOGS_RESERVED = 4
-"""How many logs besides ``main`` have their ports reserved. Further logs take ports that are free when they are
+"""How many logs besides ``main`` have their ports reserved. Additional logs take ports that are free when they are
 created."""
 
 
