@@ -152,11 +152,13 @@ def _load_expired(session: Any, payload: object) -> None:
     """Loads the columns that the SQLModel rows in ``payload`` lack. A flush expires those that the database sets, such
     as a time with ``onupdate``.
     """
-    for part in objects_in(payload):
-        if is_table_class(type(part)) and part in session:
-            expired = sys.modules["sqlalchemy"].inspect(part).expired_attributes
+    for kind, parts in objects_in(payload):
+        if not is_table_class(kind):
+            continue
+        for row in filter(session.__contains__, parts):
+            expired = sys.modules["sqlalchemy"].inspect(row).expired_attributes
             if expired:
-                session.refresh(part, list(expired))
+                session.refresh(row, list(expired))
 
 
 def _refuse_awaitable(result: Any) -> Any:
