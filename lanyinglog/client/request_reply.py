@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import secrets
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, closing, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -20,12 +20,15 @@ from lanyinglog.format.batch import Message
 from lanyinglog.format.content import CORRELATION_DATA, REPLIES, RESPONSE_TOPIC, Headers
 from lanyinglog.format.reply_topics import new_reply_filters
 from lanyinglog.format.topics import check_filter, check_published, matcher
+from lanyinglog.wire.requests import FILTERS_MAX
 
 REPLY_TOPICS_MAX = 16
 """How many reply topics one client may use. Each needs a connection."""
 SINGLE_USE = "\0"
 """In place of a reply topic: a new one for this request alone. It is for a client that requests on behalf of others,
 because a node of the previous release lets whoever knows a reply topic read it."""
+SINGLE_USE_TOPICS = FILTERS_MAX // 2
+"""How many such topics share a subscription, which costs more than a request. Each has its secret as a filter too."""
 _ID_BYTES = 12
 
 
@@ -70,11 +73,11 @@ class AwaitedReply:
         return self.result
 
 
-class ReplyTopic:
-    """The subscription on which a client receives replies. It stays open after the first request."""
+class ReplySubscription:
+    """A subscription on which a client receives replies. It stays open after the first request."""
 
-    def __init__(self, topic: str, tasks: TaskGroup, subscribe: Callable[[], Subscription]) -> None:
-        self._topic, self._tasks, self._subscribe = topic, tasks, subscribe
+    def __init__(self, tasks: TaskGroup, subscribe: Callable[[], Subscription]) -> None:
+        self._tasks, self._subscribe = tasks, subscribe
         self._awaited: dict[str, AwaitedReply] = {}
         self._opened: anyio.Event | None = None
         self._failure: LanyingError | None = None
@@ -88,20 +91,20 @@ class ReplyTopic:
             self._tasks.start_soon(self._receive_until_closed, self._subscribe(), self._opened)
         return self._opened
 
-    async def open(self) -> None:
-        """Subscribes if necessary, and returns once no later reply can be missed. Raises `NotSent`."""
+    async def open(self, topic: str) -> None:
+        """Subscribes if necessary, and returns once no later reply on ``topic`` can be missed. Raises `NotSent`."""
         opened = self.start()
         await opened.wait()
         if self._opened is not opened:
-            raise NotSent(f"can't subscribe to {self._topic} for the reply: {self._failure}")
+            raise NotSent(f"can't subscribe to {topic} for the reply: {self._failure}")
 
     def close(self) -> None:
         self._receiving.cancel()
 
     @contextmanager
-    def expecting(self) -> Iterator[AwaitedReply]:
+    def expecting(self, topic: str) -> Iterator[AwaitedReply]:
         correlation = base64.b64encode(secrets.token_bytes(_ID_BYTES)).decode()
-        self._awaited[correlation] = AwaitedReply({RESPONSE_TOPIC: self._topic, CORRELATION_DATA: correlation})
+        self._awaited[correlation] = AwaitedReply({RESPONSE_TOPIC: topic, CORRELATION_DATA: correlation})
         try:
             yield self._awaited[correlation]
         finally:
@@ -141,32 +144,58 @@ class ReplyTopic:
             awaited.arrived.set()
 
 
+class _SingleUseTopics:
+    """`SINGLE_USE_TOPICS` new reply topics, and their subscription, which closes after the request of the last one."""
+
+    def __init__(self, tasks: TaskGroup, subscribe: Callable[[Sequence[str]], Subscription]) -> None:
+        secret_of = dict(new_reply_filters() for _ in range(SINGLE_USE_TOPICS))
+        self.unused = list(secret_of)
+        self.replies = ReplySubscription(tasks, lambda: subscribe([*secret_of, *secret_of.values()]))
+        self._unfinished = len(secret_of)
+
+    def finish_one(self) -> None:
+        self._unfinished -= 1
+        if not self._unfinished:
+            self.replies.close()
+
+
 class ReplyTopics:
     """A client's reply topics. ``subscribe`` subscribes to the new messages of some filters."""
 
     def __init__(self, tasks: TaskGroup, subscribe: Callable[[Sequence[str]], Subscription]) -> None:
         self._tasks, self._subscribe = tasks, subscribe
         self._own = new_reply_filters()
-        self._topics: dict[str, ReplyTopic] = {}
+        self._subscriptions: dict[str, ReplySubscription] = {}
+        self._single_use: _SingleUseTopics | None = None
 
     @contextmanager
-    def using(self, topic: str | None) -> Iterator[ReplyTopic]:
-        """Yields the `ReplyTopic` of ``topic``, or for None the client's own. Raises `BadTopic` or `BadRequest`."""
+    def using(self, topic: str | None) -> Iterator[tuple[str, ReplySubscription]]:
+        """Yields the reply topic and its subscription. For None, that is the client's own topic.
+
+        Raises `BadTopic` or `BadRequest`.
+        """
         if topic != SINGLE_USE:
             yield self._lasting(topic)
             return
-        self._lasting(None).start()  # or the connection would close with each request's subscription
-        name, secret = new_reply_filters()
-        with closing(ReplyTopic(name, self._tasks, lambda: self._subscribe([name, secret]))) as replies:
-            yield replies
+        if self._single_use is None:
+            self._single_use = _SingleUseTopics(self._tasks, self._subscribe)
+        topics = self._single_use
+        name = topics.unused.pop()
+        if not topics.unused:
+            self._single_use = _SingleUseTopics(self._tasks, self._subscribe)
+            self._single_use.replies.start()  # or the connection would close with the former subscription
+        try:
+            yield name, topics.replies
+        finally:
+            topics.finish_one()
 
-    def _lasting(self, topic: str | None) -> ReplyTopic:
+    def _lasting(self, topic: str | None) -> tuple[str, ReplySubscription]:
         filters: Sequence[str] = self._own
         if topic is not None:
             filters = [check_published(topic)]
         name = filters[0]
-        if name not in self._topics:
-            if len(self._topics) >= REPLY_TOPICS_MAX:
+        if name not in self._subscriptions:
+            if len(self._subscriptions) >= REPLY_TOPICS_MAX:
                 raise BadRequest(f"a client uses at most {REPLY_TOPICS_MAX} reply topics: requests can share one")
-            self._topics[name] = ReplyTopic(name, self._tasks, lambda: self._subscribe(filters))
-        return self._topics[name]
+            self._subscriptions[name] = ReplySubscription(self._tasks, lambda: self._subscribe(filters))
+        return name, self._subscriptions[name]

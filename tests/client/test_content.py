@@ -8,6 +8,7 @@ import anyio
 import pytest
 
 import lanyinglog
+from lanyinglog.client.request_reply import SINGLE_USE, SINGLE_USE_TOPICS, ReplySubscription
 from lanyinglog.format.content import JSON, TEXT
 
 
@@ -93,6 +94,33 @@ def test_concurrent_requests_get_their_own_first_reply(cluster, backend):
         return answers
 
     assert anyio.run(main, backend=backend) == {number: [2 * number] for number in range(20)}
+
+
+def test_single_use_topics_share_a_subscription_until_their_last_request_has_ended(cluster, backend, monkeypatch):
+    count = 2 * SINGLE_USE_TOPICS + 1
+    subscribed, closed = [], []
+    subscribe, close = lanyinglog.Client._subscribe_to_replies, ReplySubscription.close
+    monkeypatch.setattr(lanyinglog.Client, "_subscribe_to_replies", lambda *of: subscribed.append(1) or subscribe(*of))
+    monkeypatch.setattr(ReplySubscription, "close", lambda replies: closed.append(1) or close(replies))
+
+    async def main():
+        async def ask(number):
+            assert (await client.request("ask", [number], reply_topic=SINGLE_USE)).json() == [number]
+
+        async with lanyinglog.connect(cluster.servers) as client, client.subscribe("ask") as requests:
+            async with anyio.create_task_group() as slow:
+                slow.start_soon(ask, 0)
+                first = await anext(requests)
+                for number in range(1, count):
+                    async with anyio.create_task_group() as tasks:
+                        tasks.start_soon(ask, number)
+                        await client.reply(await anext(requests), [number])
+                assert (len(subscribed), len(closed)) == (3, 1)
+                await client.reply(first, [0])
+            assert len(closed) == 2
+            assert len(await client.topics("_reply.>")) == count
+
+    anyio.run(main, backend=backend)
 
 
 def test_a_request_without_a_reply_times_out_and_stays_stored(blocking_in_virtual_time, client):
