@@ -8,7 +8,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 
-from benchmarks.commands.calls_python import FOUND, ROOMS, TITLE, new_name, require_found
+from benchmarks.commands.calls_python import FOUND, OWN, ROOMS, TITLE, new_name, require_found
 from benchmarks.harness.http_client import JOBS, PAYLOAD, ROWS, TABLE, HttpConnection, HttpTarget
 
 CAUSAL = "linearizable=false"
@@ -25,7 +25,7 @@ class Caller:
 
     @property
     def row(self) -> str:
-        return f"/v1/tables/own/{self.name}"
+        return f"/v1/tables/{OWN}/{self.name}"
 
 
 def _scan(caller: Caller, number: int, option: str = "") -> None:
@@ -73,6 +73,11 @@ def _fetch_and_settle(caller: Caller, _: int) -> None:
     _post_json(caller, f"/v1/groups/{caller.group}/settle", ack=[messages[0]["delivery"]])
 
 
+def _publish_and_delete(caller: Caller, _: int) -> None:
+    seq = json.loads(caller.http.post("/v1/topics/orders", PAYLOAD))["first_seq"]
+    caller.http.delete(f"/v1/topics/orders/messages/{seq}")
+
+
 CALLS: dict[str, Callable[[Caller, int], object]] = {
     "causal get": lambda caller, n: caller.http.get(f"/v1/tables/{TABLE}/{n % ROWS:03}?{CAUSAL}"),
     "get": lambda caller, n: caller.http.get(f"/v1/tables/{TABLE}/{n % ROWS:03}"),
@@ -90,6 +95,8 @@ CALLS: dict[str, Callable[[Caller, int], object]] = {
     "update": _update,
     "rooms.add": lambda caller, n: _post_json(caller, f"/v1/rooms/{caller.name}/members", users=[f"u{n}"]),
     "notify": lambda caller, n: _post_json(caller, "/v1/push/notify", user=f"u{n % 1_000}", title=TITLE),
+    "withdraw": lambda caller, n: _post_json(caller, "/v1/push/withdraw", user=f"u{n % 1_000}", id=f"{n:016x}"),
+    "publish and delete_message": _publish_and_delete,
     "request": lambda caller, _: caller.http.post("/v1/request/ask", PAYLOAD),
     "fetch and settle": _fetch_and_settle,
 }

@@ -22,6 +22,10 @@ TEXT, TITLE = PAYLOAD.decode(), "Your order is on its way"
 FOUND = 10
 """The rows under a prefix of two digits, and the messages in each room and inbox."""
 ROOMS, READERS = 100, 10
+OWN = "own"
+"""The table in which each caller writes its row."""
+KEPT_S = 86_400
+"""Each retention rule keeps messages for longer than this."""
 
 
 def new_name() -> str:
@@ -30,10 +34,10 @@ def new_name() -> str:
 
 
 class Caller:
-    """One task or thread, with either client. It writes the row ``name`` of ``own``, which has the seq ``seq``."""
+    """One task or thread, with either client. It writes the row ``name`` of `OWN`, which has the seq ``seq``."""
 
     def __init__(self, client: Any) -> None:
-        self.client, self.rows, self.own = client, client.table(TABLE), client.table("own")
+        self.client, self.rows, self.own = client, client.table(TABLE), client.table(OWN)
         self.name, self.seq = new_name(), 0
 
 
@@ -105,6 +109,16 @@ async def _publish_later_and_cancel(caller: Caller, number: int) -> None:
     require_found(await _result(caller.client.cancel_delayed(later)) == "cancelled", 1)
 
 
+async def _publish_and_delete(caller: Caller, _: int) -> None:
+    ack = await _result(caller.client.publish("orders", TEXT))
+    await _result(caller.client.delete_message("orders", ack.seq))
+
+
+async def _publish_and_purge(caller: Caller, number: int) -> None:
+    await _result(caller.client.publish(f"user.{number}.orders", TEXT))
+    await _result(caller.client.purge(f"user.{number}.>"))
+
+
 CALLS: dict[str, Callable[[Caller, int], Any]] = {
     "causal get": partial(_get, linearizable=False),
     "get": _get,
@@ -127,6 +141,10 @@ CALLS: dict[str, Callable[[Caller, int], Any]] = {
     "update": lambda caller, n: caller.own.update(caller.name, lambda _: str(n)),
     "rooms.add": lambda caller, n: caller.client.rooms.add(caller.name, f"u{n}"),
     "notify": lambda caller, n: caller.client.notify(f"u{n % 1_000}", TITLE),
+    "withdraw": lambda caller, n: caller.client.withdraw(f"u{n % 1_000}", f"{n:016x}"),
+    "publish and delete_message": _publish_and_delete,
+    "set_retention": lambda caller, n: caller.client.set_retention(topics="chat.>", age_s=KEPT_S + n),
+    "publish and purge": _publish_and_purge,
     "request": lambda caller, _: caller.client.request("ask", TEXT),
 }
 

@@ -41,6 +41,8 @@ const calls = {
   update: (caller, n) => own.update(caller.name, () => String(n)),
   "rooms.add": (caller, n) => client.rooms.add(caller.name, `u${n}`),
   notify: (_, n) => client.notify(`u${n % 1000}`, "Your order is on its way"),
+  withdraw: (_, n) => client.withdraw(`u${n % 1000}`, n.toString(16).padStart(16, "0")),
+  "publish and delete_message": async () => client.deleteMessage("orders", (await client.publish("orders", TEXT)).seq),
   request: () => client.request("ask", TEXT),
 }
 

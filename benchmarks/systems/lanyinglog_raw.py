@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import secrets
 import socket
 import ssl
@@ -189,11 +190,22 @@ def _work(group: str, topic: str, heartbeat_s: float) -> bytes:
 
 def idle_subscribers(port: int, subscribers: int, seconds_max: float) -> contextlib.AbstractContextManager[int]:
     """Subscribers of a topic each. Yields their number."""
-    frames = [
-        to_frame(Subscribe((user_topic(user),), Start(Origin.NEW), CREDIT, CREDIT), 1 + user % IDLE_TOGETHER)
-        for user in range(subscribers)
-    ]
-    joins = [frames[at : at + IDLE_TOGETHER] for at in range(0, subscribers, IDLE_TOGETHER)]
+    requests = [Subscribe((user_topic(user),), Start(Origin.NEW), CREDIT, CREDIT) for user in range(subscribers)]
+    return _idle_subscriptions(port, requests, seconds_max)
+
+
+def idle_watchers(port: int, table: str, watchers: int) -> contextlib.AbstractContextManager[int]:
+    """Watchers of one user's rows of ``table`` each. Yields their number."""
+    filters, start = (table_topic(table),), Start(Origin.NEW)
+    requests = [Subscribe(filters, start, CREDIT, CREDIT, key_prefix=f"user{user}.") for user in range(watchers)]
+    return _idle_subscriptions(port, requests, math.inf)
+
+
+def _idle_subscriptions(
+    port: int, requests: Sequence[Subscribe], seconds_max: float
+) -> contextlib.AbstractContextManager[int]:
+    frames = [to_frame(request, 1 + number % IDLE_TOGETHER) for number, request in enumerate(requests)]
+    joins = [frames[at : at + IDLE_TOGETHER] for at in range(0, len(frames), IDLE_TOGETHER)]
     return _idle(port, joins, seconds_max, ping_s=SUBSCRIBER_PING_S)
 
 
