@@ -123,6 +123,7 @@ def _nginx(deployment: Deployment, links: dict[str, _Link]) -> Iterator[Path]:
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(directory / "nginx.pem")
     (site,) = re.findall(r"^server \{.*?^\}", (ROOT / "docs" / "reverse-proxy.md").read_text(), re.S | re.M)
     site = re.sub(r"/etc/ssl/[\w.]+", "nginx.pem", site).replace("$remote_addr", "127.0.0.1")
+    site = re.sub(r"(access|error)_log .*", "", site)  # they name the machine's files, and a format outside the site
     text = "".join(f"{one}_temp_path {one};" for one in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     for name, link in links.items():
         upstream = f"//{HOSTS[name]}:{deployment.port + WEB_PORT_OFFSET}"
