@@ -52,7 +52,7 @@ final class Publisher {
         Pending(Batch batch, @Nullable String key, long deadlineMs, CompletableFuture<?> started) {
             messages = withoutBrackets(batch.messages);
             conditions = withoutBrackets(batch.conditions);
-            mayBeRefused = conditions.length > 0 || batch.increments > 0 || batch.deletions > 0;
+            mayBeRefused = conditions.length > 0 || batch.increments > 0;
             count = batch.messages.size();
             notifications = batch.notifications;
             this.key = key == null ? null : Names.inHeader(key);

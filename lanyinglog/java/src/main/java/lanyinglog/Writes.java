@@ -19,7 +19,6 @@ public abstract class Writes<T> {
     final JsonArray conditions = new JsonArray();
     int notifications;
     int increments;
-    int deletions;
 
     Writes() { }
 
@@ -44,7 +43,6 @@ public abstract class Writes<T> {
 
     /** Deletes a message: see {@link Client#deleteMessage}. If it has another topic, the whole batch fails. */
     public T deleteMessage(String topic, long seq) {
-        deletions++;
         return append(messages, "topic", topic, "seq", seq, "delete", true);
     }
 

@@ -114,6 +114,24 @@ public class ClusterIT extends Fixture {
     }
 
     @Test
+    public void amongManyDeletionsOnlyTheWrongOneFails() throws Exception {
+        String topic = "java." + unique;
+        long seq = shop.publish(topic, "rude").get().seq();
+        for (int count = 0; count < 10; count++) {
+            shop.deleteMessage(topic, seq);
+        }
+        long kept = shop.publish(topic, "kept").get().seq();
+        shop.publish(topic, "in flight");
+        CompletableFuture<Ack> right = shop.deleteMessage(topic, seq);
+        CompletableFuture<Ack> wrong = shop.deleteMessage(topic + ".other", kept);
+        CompletableFuture<Ack> later = shop.publish(topic, "later");
+        assertFails("bad_batch", true, wrong);
+        assertTrue(right.get().seq() < later.get().seq());
+        until(() -> shop.count(topic, 0).get() == 3);
+        until(() -> shop.count("$sys.deleted." + topic, 0).get() == 11);
+    }
+
+    @Test
     public void aWithdrawnNotificationLeavesTheInbox() throws Exception {
         Push push = closing(RealCluster.as("a.b").build()).push();
         push.inbox(entry -> seen.add("+" + entry.id()), id -> seen.add("-" + id)).ready().get();

@@ -64,6 +64,14 @@ public class PublishTest extends Fixture {
     }
 
     @Test
+    public void aDeletionIsMergedWithWhatQueuesBehindIt() throws Exception {
+        List<CompletableFuture<Ack>> calls = queue(client.batch().deleteMessage("t", 1), of("a"));
+        assertEquals("{'messages':[{'topic':'t','seq':1,'delete':true},{'topic':'t','payload':'a'}],'conditions':[]}",
+            node.next().store(2).body);
+        assertEquals(3, calls.get(1).get().seq());
+    }
+
+    @Test
     public void mergedBatchesGetTheIdsOfTheirOwnNotifications() throws Exception {
         List<CompletableFuture<Ack>> calls = queue(of("a").notifyUser("u", "A"), of("b").notifyUser("u", "B"));
         node.next().answer(200, "{'acknowledged': 4, 'first_seq': 2, 'notifications': ['0a', '0b']}");
