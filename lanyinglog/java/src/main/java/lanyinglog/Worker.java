@@ -4,6 +4,8 @@ import com.google.gson.JsonArray;
 import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import java.nio.charset.StandardCharsets;
+import java.util.Collections;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
@@ -24,6 +26,7 @@ public final class Worker implements AutoCloseable {
     private final int concurrency;
     private final Handler handler;
     private final Semaphore free;
+    private final Acknowledger acknowledger;
     private final CompletableFuture<@Nullable Void> ended = new CompletableFuture<>();
     private volatile boolean closed;
 
@@ -42,6 +45,7 @@ public final class Worker implements AutoCloseable {
         this.concurrency = concurrency;
         this.handler = handler;
         free = new Semaphore(concurrency);
+        acknowledger = new Acknowledger(jobs -> transport.call(settlement(jobs, "ack", new JsonObject())));
     }
 
     /** Completes after {@link #close}, when no job is running. It fails if the group is removed or forbidden. */
@@ -173,9 +177,12 @@ public final class Worker implements AutoCloseable {
     }
 
     private JsonObject commit(Job job, Transaction result) {
-        // A node refuses conditions that guard no write, which is what a handler leaves that finds nothing to do.
-        JsonArray conditions = result.messages.size() == 0 ? null : result.conditions;
-        Operation operation = settlement(job, "ack", Json.of("messages", result.messages, "conditions", conditions));
+        if (result.messages.size() == 0) { // conditions that guard no write are dropped, because a node refuses them
+            acknowledger.acknowledge(job);
+            return new JsonObject();
+        }
+        JsonObject writes = Json.of("messages", result.messages, "conditions", result.conditions);
+        Operation operation = settlement(job, "ack", writes);
         if (operation.body.length > Writes.JSON_BYTES_MAX) {
             throw new LanyingException("bad_batch", "the job's results have more than 2 MiB as JSON");
         }
@@ -192,8 +199,12 @@ public final class Worker implements AutoCloseable {
     }
 
     private Operation settlement(Job job, String how, JsonObject body) {
+        return settlement(Collections.singletonList(job), how, body);
+    }
+
+    private Operation settlement(List<Job> jobs, String how, JsonObject body) {
         JsonArray deliveries = new JsonArray();
-        deliveries.add(job.fields.get("delivery"));
+        jobs.forEach(job -> deliveries.add(job.fields.get("delivery")));
         body.add(how, deliveries);
         return new Operation("POST", path + "/settle", transport.deadlineMs()).with(body);
     }

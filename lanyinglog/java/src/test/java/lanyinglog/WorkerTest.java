@@ -43,7 +43,7 @@ public class WorkerTest extends Fixture {
         extended.acquire(2);
         assertFalse(worker.ended().isDone());
         finish.release();
-        assertEquals("{'messages':[],'ack':['d']}", node.next().answer(200, "{}").body);
+        assertEquals("{'ack':['d']}", node.next().answer(200, "{}").body);
         worker.ended().get();
     }
 
@@ -51,7 +51,7 @@ public class WorkerTest extends Fixture {
     public void aHandlerThatRestoresItsInterruptFlagHasItsJobCommitted() throws Exception {
         client.work("g", "t", 1, (job, result) -> Thread.currentThread().interrupt());
         node.next().answer(200, job(3_600));
-        assertEquals("{'messages':[],'ack':['d']}", node.next().answer(200, "{}").body);
+        assertEquals("{'ack':['d']}", node.next().answer(200, "{}").body);
     }
 
     @Test
