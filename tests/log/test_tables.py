@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from simulator.memory_store import MemoryDisk, MemoryStore
@@ -22,6 +23,7 @@ from lanyinglog.format.tables import ALL_KEYS, Change, KeySet
 from lanyinglog.log import trimmer
 from lanyinglog.log.tables import limits as table_limits
 from lanyinglog.log.tables.applied import GetQuery, ScanQuery
+from lanyinglog.log.tables.reader import INLINE_ROWS_MAX, TableReader
 from lanyinglog.machine.commands import (
     KIND_BATCH,
     KIND_GROUP,
@@ -87,6 +89,30 @@ def test_a_read_is_exact_although_checkpoints_are_written_between_its_steps() ->
         log.change(change)
         log.checkpoint()
     assert log.tables.overlay(query, stored, since).rows == sorted(log.model["t"].values())
+
+
+@pytest.mark.parametrize("count", [INLINE_ROWS_MAX - 1, INLINE_ROWS_MAX, INLINE_ROWS_MAX + 1, 3 * INLINE_ROWS_MAX])
+@pytest.mark.parametrize("limit", [INLINE_ROWS_MAX, INLINE_ROWS_MAX + 1, 1_000])
+@pytest.mark.trio
+async def test_only_a_long_scan_needs_a_thread_and_is_exact_although_rows_change_meanwhile(
+    count: int, limit: int
+) -> None:
+    threads = []
+
+    async def in_thread(read: Callable[[], object], _: object) -> object:
+        threads.append(read)
+        log.change(tables.put("t", "a000", b"2"), tables.put("t", "b001", b"2"))
+        log.checkpoint()
+        return read()
+
+    log = TableLog()
+    log.change(*(tables.put("t", f"{'ab'[number % 2]}{number:03}", b"1") for number in range(count)))
+    log.checkpoint()
+    reader = TableReader(log, log.store, SimpleNamespace(run=in_thread, check_available=lambda: None))
+    page = await reader.scan("t", KeySet((b"a", b"b")), after=b"", limit=limit)
+    assert page.rows == sorted(log.model["t"].values())[:limit]
+    assert (page.after is None) == (count < limit)
+    assert len(threads) == (count >= INLINE_ROWS_MAX and limit > INLINE_ROWS_MAX)
 
 
 def test_a_scan_costs_the_same_however_many_other_rows_are_unwritten() -> None:

@@ -40,6 +40,7 @@ from lanyinglog.format.tables import (
 from lanyinglog.gateway.http.etags import ConditionalHeaders, Version, parse_if_match, parse_if_none_match
 from lanyinglog.gateway.http.responses import JSON, Refused, Response, as_json, problem
 from lanyinglog.gateway.reads.freshness import MIN_SEQ
+from lanyinglog.gateway.reads.history import INLINE_BYTES_MAX
 from lanyinglog.gateway.reads.message_json import DECODERS
 from lanyinglog.gateway.reads.starts import check_current, newest_seq
 from lanyinglog.gateway.routing.parameters import Parameter, integer, key_prefix, number, row_key, switch
@@ -56,6 +57,8 @@ from lanyinglog.wire.tables import RowsGet, RowsScan
 BYTES = "application/octet-stream"
 SUM_PAUSE_S_MIN, SUM_PAUSE_S_MAX = 0.05, 0.5
 """The pauses between the attempts to read the sum of an increment."""
+_ROW_JSON_BYTES = 128
+"""About what the JSON of a row has beside its key, value and headers."""
 _INERT = (("x-content-type-options", "nosniff"), ("content-security-policy", "sandbox; default-src 'none'"))
 """A value is a user's text, served from the dashboard's origin. So no browser may render or run it, whatever its
 headers or its first bytes say.
@@ -326,9 +329,23 @@ async def _scan(request: Request) -> Response:
     request.rights.readable_keys(table, prefix.encode())
     asked = RowsScan(table, prefix, values["after"], values["count"], await min_seq(request))
     page, lineage = await _read(request, asked)
-    rows = await trio.to_thread.run_sync(_joined, page.rows, lineage, limiter=DECODERS)
+    if _is_small(page.rows):
+        rows = _joined(page.rows, lineage)
+    else:
+        rows = await trio.to_thread.run_sync(_joined, page.rows, lineage, limiter=DECODERS)
     end = json.dumps({"after": page.after, "seq": page.seq}).encode().removeprefix(b"{")
     return Response(HTTPStatus.OK, b'{"rows": [%s], %s\n' % (rows, end), JSON)
+
+
+def _is_small(rows: Sequence[Row]) -> bool:
+    """Whether encoding ``rows`` is too little work to hand it to a thread."""
+    size = 0
+    for row in rows:
+        size += _ROW_JSON_BYTES + len(row.key) + len(row.value)
+        size += sum(len(name) + len(text) for name, text in row.headers.items())
+        if size > INLINE_BYTES_MAX:
+            return False
+    return True
 
 
 def _joined(rows: Sequence[Row], lineage: Lineage) -> bytes:

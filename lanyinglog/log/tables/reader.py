@@ -12,11 +12,14 @@ from lanyinglog.errors import Busy
 from lanyinglog.format.tables import AGES_TABLE, ALL_KEYS, TABLES_MAX, KeySet, MaxAge, RowPage, is_own_table
 from lanyinglog.log.disk_reads import DiskReads
 from lanyinglog.log.driver import Driver
-from lanyinglog.log.tables.applied import INLINE_KEYS_MAX, AppliedTables, GetQuery, ScanQuery
+from lanyinglog.log.tables.applied import INLINE_KEYS_MAX, AppliedTables, GetQuery, ScanQuery, StoredRows
 from lanyinglog.log.tables.limits import TABLES_BYTES_MAX
+from lanyinglog.net.loop_budget import yield_if_spent
 from lanyinglog.store.stored_log import StoredLog
 from lanyinglog.store.table_rows import TableSize
 
+INLINE_ROWS_MAX = 32
+"""A scan reads this many rows from the disk in the event loop, and the rest in a thread."""
 OWNED_PAGE_ROWS = 4_096
 _SECONDS = re.compile(rb"[1-9][0-9]{0,9}")
 
@@ -73,8 +76,22 @@ class TableReader:
         return self.get_now(table, keys) or await self._read(GetQuery(table, keys))
 
     async def scan(self, table: str, keys: KeySet, *, after: bytes, limit: int) -> RowPage:
-        """Up to ``limit`` rows of ``keys``, after the key ``after``."""
-        return await self._read(ScanQuery(table, keys, after, limit))
+        """Up to ``limit`` rows of ``keys``, after the key ``after``.
+
+        It reads the first rows in the event loop. Most scans find only a few, and a thread would cost more than those.
+        """
+        query = ScanQuery(table, keys, after, limit)
+        if len(keys.prefixes) > INLINE_KEYS_MAX:
+            return await self._read(query)
+        await yield_if_spent()
+        self._disk.check_available()
+        view = self._view
+        since = view.unwritten
+        stored = query._replace(limit=min(limit, INLINE_ROWS_MAX)).read(self._store)
+        if len(stored) == INLINE_ROWS_MAX < limit:
+            rest = query._replace(after=stored[-1][0], limit=limit - len(stored))
+            stored = [*stored, *await self._read_in_thread(rest, view)]
+        return view.overlay(query, stored, since)
 
     async def scan_owned(self, table: str, owner: str, *, after: bytes, limit: int) -> RowPage:
         """The rows of ``owner`` among the ``limit`` rows after the key ``after``."""
@@ -84,8 +101,10 @@ class TableReader:
         self._disk.check_available()
         view = self._view
         since = view.unwritten
-        stored = await self._disk.run(partial(query.read, self._store), partial(self._check_current, view))
-        return view.overlay(query, stored, since, owner)
+        return view.overlay(query, await self._read_in_thread(query, view), since, owner)
+
+    async def _read_in_thread(self, query: GetQuery | ScanQuery, view: AppliedTables) -> StoredRows:
+        return await self._disk.run(partial(query.read, self._store), partial(self._check_current, view))
 
     def _check_current(self, view: AppliedTables) -> None:
         self._disk.check_available()
