@@ -37,6 +37,8 @@ TESTED_ELSEWHERE = {
     "client/test_worker.py": "consumer-groups delayed-messages",
     "cli/test_provider_commands.py": "providers",
     "cli/test_work.py": "failing-jobs",
+    "docs/test_application_guides.py": "deleting-messages",
+    "docs/test_operator_guides.py": "erasure",
     "docs/test_production.py": "production",
     "docs/test_security.py": "tls",
     "docs/test_tutorial.py": "rooms tutorial",
