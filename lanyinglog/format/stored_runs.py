@@ -1,8 +1,9 @@
 """Compresses push's bookkeeping for the log, and expands it for readers. No I/O.
 
 Most bytes of a notification are rows that the pusher writes again and again, such as the user's index. So the leader
-compresses the runs of push's topics and tables in each transaction. Every read expands them, so that only entries and
-blocks have that form. No client or edge ever gets a compressed change, and none may send one (`format.tables`).
+compresses the runs of push's topics and tables in a transaction that need not wait for conditions. Every read expands
+them, and so does compaction, so only entries have that form.
+No client or edge ever gets a compressed change, and none may send one (`format.tables`).
 """
 
 from __future__ import annotations

@@ -34,6 +34,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from lanyinglog.errors import CorruptEntry
+from lanyinglog.format.stored_runs import as_read
 from lanyinglog.log.block_limits import block_trim_point
 from lanyinglog.log.cut_runs import cleaned_run
 from lanyinglog.log.hold_report import HoldReport
@@ -357,12 +358,15 @@ class Trimmer:
         except CorruptEntry as error:
             self.damage = error
             return None
-        removed, end_bytes = 0, base.end_bytes
+        removed, kept_bytes, end_bytes = 0, 0, base.end_bytes
         kept: list[KeptRun] = []
         for entry in entries:
-            kept += self._kept_runs(entry, base.apply(entry.index, entry.command).runs)
+            runs = self._kept_runs(entry, base.apply(entry.index, entry.command).runs)
+            kept += runs
             removed += len(entry.command)
-            if base.rows_since_checkpoint >= STEP_ROWS_MAX and removed >= 2 * bytes_added:
+            kept_bytes += sum(len(run.encoded) for run in runs)  # expanded runs can be far larger than their entries
+            is_enough = base.rows_since_checkpoint >= STEP_ROWS_MAX or kept_bytes > bytes_max
+            if is_enough and removed >= 2 * bytes_added:
                 break
         if self.obstacle is not None and int(self.obstacle.hint or 0) <= base.applied:
             self.obstacle = None  # its entry is removed now
@@ -377,11 +381,13 @@ class Trimmer:
         if not runs or runs[-1][1] + runs[-1][3] <= self.retained.first_seq:
             return []
         first_seq, purged = self.retained.first_seq, self.retained.purged
-        kept = (
-            cleaned_run(KeptRun(topic, seq, seq + count - 1, timestamp, entry.index, entry.command[start:stop]), purged)
-            for topic, seq, timestamp, count, start, stop in runs
-            if seq + count > first_seq
-        )
+        view, kept = memoryview(entry.command), []
+        for topic, seq, timestamp, count, start, stop in runs:
+            if seq + count <= first_seq:
+                continue
+            # A block compresses similar runs together, which it could not do if each were compressed by itself.
+            encoded = as_read(topic, view[start:stop]).tobytes()
+            kept.append(cleaned_run(KeptRun(topic, seq, seq + count - 1, timestamp, entry.index, encoded), purged))
         return [run for run in kept if run is not None]
 
     def _has_room_for(self, entries: Sequence[Entry]) -> bool:

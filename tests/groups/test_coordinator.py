@@ -67,7 +67,7 @@ async def test_a_worker_keeps_the_open_messages_of_a_transaction_that_the_log_fi
     callbacks: dict[OnSettled, None] = {}
     ticket = Ticket(math.inf, callbacks)
     ticket.settle(Lost("message 2 was already acknowledged"))
-    service = stub(last_seq=3, command=lambda *_, **__: ticket, must_wait=lambda _: False)
+    service = stub(last_seq=3, transact=lambda *_: ticket, must_wait=lambda _: False)
     term = CoordinatorTerm(service, cast(Any, SimpleNamespace(lasts=True)), cast(Any, None))
     with pytest.raises(Lost):
         await term.transact(ActiveGroup(dispatcher), member, [1, 2, 3], parse_batch(encode_batch(bytes(16), 1, [run])))
@@ -88,7 +88,7 @@ async def test_a_transaction_counts_although_its_worker_is_gone() -> None:
 
     to_tell: dict[OnSettled, None] = {}
     ticket = Ticket(math.inf, to_tell)
-    service = stub(last_seq=1, command=lambda *_, **__: ticket, must_wait=lambda _: False)
+    service = stub(last_seq=1, transact=lambda *_: ticket, must_wait=lambda _: False)
     batch = parse_batch(encode_batch(bytes(16), 1, [run]))
     async with trio.open_nursery() as connection:
         term = CoordinatorTerm(service, cast(Any, SimpleNamespace(lasts=True)), connection)

@@ -105,7 +105,7 @@ async def test_every_read_gives_the_plain_runs_from_memory_entries_and_blocks(au
             await step()
             await trio.sleep(10)
             await check()
-        assert USERS in log.topics_in_blocks()
+        assert [run.encoded for block in log.blocks() for run in block.runs() if run.topic in filters] == sent
 
 
 @pytest.mark.trio

@@ -72,6 +72,7 @@ class SessionCursor(LogCursor):
                 self.is_waiting, self._scan.is_outdated = True, None
                 self._notifier.add(self, self._on_woken, _deliver)
                 return False
+        is_outdated = self._watch_removals()  # a message may be deleted during the read
         try:
             page = await self._read(wanted)
         except Trimmed:
@@ -83,15 +84,14 @@ class SessionCursor(LogCursor):
                 self._scan.note_gap(wanted.after + 1, rules)  # the page has what the log's start may have passed since
             self._scan.is_outdated = None
             self._offer(self._selected(page) if isinstance(page, Page) and filters.is_wide else page)
-            self._note_backlog()
+            self._offered_at, self._scan.is_outdated = trio.current_time(), is_outdated
         return True
 
-    def _note_backlog(self) -> None:
-        """Notes the moment from which the rest of a page waits for the client."""
-        self._offered_at = trio.current_time()
+    def _watch_removals(self) -> Callable[[], bool]:
+        """Returns a function that tells whether messages have been deleted or purged since this call."""
         reader = self.reader
         deleted, purges = reader.last_deletion_seq, reader.purged.filters
-        self._scan.is_outdated = lambda: reader.last_deletion_seq != deleted or reader.purged.filters is not purges
+        return lambda: reader.last_deletion_seq != deleted or reader.purged.filters is not purges
 
     def _selected(self, page: Page) -> Page:
         """``page`` without the runs that only `FilterSet.for_reads` matches, which then need not be decoded. Those for
@@ -124,7 +124,7 @@ class SessionCursor(LogCursor):
         else:
             self._notifier.discard(self)
             self.is_waiting = False
-            self._note_backlog()
+            self._offered_at, self._scan.is_outdated = trio.current_time(), self._watch_removals()
             self._wake()
 
     def _on_woken(self) -> None:
