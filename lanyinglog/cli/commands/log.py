@@ -184,10 +184,11 @@ def _count_younger(client: Client, info: Mapping[str, Any], age_s: int) -> int:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_connect()
 def purge(filter: str, yes: bool, connect: Connect, form: str) -> None:
-    """Purge the current messages of the topics that match FILTER, with their dead letters and retained MQTT messages.
+    """Purge the current messages of the topics that match FILTER.
 
-    Nobody can read them afterwards. Other topics and all seqs are unchanged. The nodes erase the messages from their
-    files within about a day, or at once after log compact. The command says when.
+    Nobody can read them afterwards, nor their dead letters and retained MQTT messages. Other topics and all seqs are
+    unchanged. The nodes erase the messages from their files within about a day,
+    or at once after log compact. The command says when.
 
     Names of users and rooms are escaped in topics. If only the escaped spelling of FILTER matches, the command fails.
     """
