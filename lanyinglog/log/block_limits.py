@@ -22,6 +22,7 @@ def block_trim_point(
     """Where the log should begin by its limits, if that removes a message from its ``blocks``. The log takes
     ``bytes_kept`` in all. Raises `CorruptBlock`.
     """
+    # Each limit names the last seq that it gives up, and the strictest limit wins.
     passed = [0]
     if retention.messages is not None:
         passed.append(log.last_seq - retention.messages)
@@ -29,9 +30,12 @@ def block_trim_point(
         passed += [blocks.seq_at_time(now_ns - retention.age_s * 10**9) - 1, log.aged_seq]
     if retention.bytes is not None:
         passed.append(_seq_freeing(blocks, bytes_kept - retention.bytes))
+    # A consumer group's hold goes before the limits.
     last_seq = min(max(passed), log.held_seq - 1, blocks.state.base_seq)
     if last_seq < log.first_seq:
         return None
+    # A batch is kept whole or not at all, so the point moves back to the end of the last entry that has no message
+    # left.
     staying = _entry_after(blocks, last_seq)
     for run in _runs_back(blocks, last_seq, log.first_seq):
         if run.entry < staying:
@@ -46,6 +50,7 @@ def _seq_freeing(blocks: StoredBlocks, surplus: int) -> int:
         return seq
     for block in islice(blocks.following(seq, blocks.state.base_seq), COUNTED_BLOCKS_MAX):
         surplus -= len(block.value) + BLOCK_EXTRA_BYTES
+        # A limit is a minimum, so the block that would take the log below it stays.
         if surplus < 0:
             break
         seq = block.end.seq

@@ -80,6 +80,7 @@ class Cleaner:
             # A peer's blocks may have what this node has cleaned already.
             self.cleaned, self._round, self.damage = Cleaned(), None, None
             self._purge_scan_at, self.wants_write, self._erased = -math.inf, False, NONE_DELETED
+        # A damaged block that has been trimmed needs no repair any more (invariant 3).
         if self.damage is not None and self.damage.last_seq <= self._store.start().seq:
             self.damage = None
         self._look_again()
@@ -90,6 +91,8 @@ class Cleaner:
         self.cleaned, self._round = cleaned, None
 
     def _look_again(self) -> None:
+        """Schedules a scan, if it could find any work."""
+        # A request is carried out even without blocks, because `log compact` waits until each node reports it.
         has_request = self._retained.requested_at > self.cleaned.requested_at
         if not self.wants_write and (has_request or self._store.has_blocks()):
             self.due_at = min(self.due_at, self.pace.resumes_at)
@@ -99,6 +102,7 @@ class Cleaner:
         self.due_at = math.inf
         try:
             with self._store.blocks() as blocks:
+                # Trimmed blocks go first, because a limit on bytes waits for their space, and they need no cleaning.
                 self.wants_write = self._trimmed_seq(blocks) > blocks.state.start.seq or self._scan(blocks, now)
         except CorruptBlock as damage:
             self.damage = damage
@@ -112,7 +116,7 @@ class Cleaner:
     def _scan(self, blocks: StoredBlocks, now: float) -> bool:
         """Continues the round, or begins one. Returns whether it needs a write."""
         if self.damage is not None:
-            return False
+            return False  # the damaged block may have hidden messages (invariant 3)
         if self._round is None:
             self._round = self._next_round(blocks, now)
         if self._round is None:
@@ -124,12 +128,14 @@ class Cleaner:
             return False
         for block in self._next_blocks(blocks, self._round.ranges):
             if self._has_hidden(block):
-                return True
+                return True  # the block stays in the ranges, so `_clean` begins with it
             _skip(self._round.ranges, block.end.seq)
+        # A round that has nothing left to scan needs one more write, which stores its end.
         return not self._round.ranges
 
     def _next_round(self, blocks: StoredBlocks, now: float) -> _CleaningRound | None:
         retained, cleaned = self._retained, self.cleaned
+        # What rules have expired is cleaned in every round, because their watermarks limit the scan to a few blocks.
         goal = cleaned._replace(rules=retained.purged.rules)
         daily_goal = goal._replace(purged_at=retained.purged_at, deleted_at=retained.deleted_at)
         has_daily_work = retained.purged_at > cleaned.purged_at or retained.deleted_at > cleaned.deleted_at
@@ -140,11 +146,18 @@ class Cleaner:
             goal = daily_goal
             self._purge_scan_at = now + PURGE_SCAN_S
         has_deletions = goal.deleted_at != cleaned.deleted_at
-        deleted = retained.purged.deleted if has_deletions else self._erased
-        ranges = cleaned.ranges_until(goal, deleted.ranges_since(self._erased) if has_deletions else ())
+        # Only the seqs that were deleted since the last round need a scan. After a start, that is all deleted seqs.
+        if has_deletions:
+            deleted = retained.purged.deleted
+            ranges = cleaned.ranges_until(goal, deleted.ranges_since(self._erased))
+        else:
+            deleted = self._erased
+            ranges = cleaned.ranges_until(goal)
+        # A round without ranges is still needed to record that a request or some deletions are done.
         if ranges or has_deletions or goal.requested_at > cleaned.requested_at:
             return _CleaningRound(goal, deque(ranges), deleted)
         if has_daily_work:
+            # An idle log has no write that would schedule the daily round.
             self.due_at = self._purge_scan_at
         return None
 
@@ -159,12 +172,14 @@ class Cleaner:
 
     def _has_hidden(self, block: Block) -> bool:
         purged = self._retained.purged
+        # A deleted message may already be blank, and only decoding its run shows that.
         if purged.deleted.first_from(block.after + 1) <= block.end.seq:
             return any(cleaned_run(run, purged) is not run for run in block.runs())
         return any(purged.hides(topic, first_seq) for topic, first_seq, _, _, _, _ in block.locations())
 
     def _trimmed_seq(self, blocks: StoredBlocks) -> int:
         """The seq up to which the log's own limits let blocks go."""
+        # A snapshot's blocks may reach beyond the base, and the log must not begin after its base.
         seq = min(self._retained.first_seq - 1, blocks.state.base_seq)
         if self.damage is not None and self.damage.after < seq < self.damage.last_seq:  # that block can't be cut
             return self.damage.after
@@ -188,6 +203,7 @@ class Cleaner:
         start, trimmed_seq = blocks.state.start, self._trimmed_seq(blocks)
         goal = trimmed_seq
         if self.damage is not None and self.damage.last_seq <= trimmed_seq:
+            # A damaged block needs no repair to be dropped. It gets a step of its own, once it is the first block.
             if self.damage.after <= start.seq:
                 return _drop_damaged(blocks, self.damage)
             goal = self.damage.after
@@ -198,6 +214,8 @@ class Cleaner:
         entry = max(start.entry, min(self._retained.first_index, blocks.state.first) - 1)
         if last.end.seq == trimmed_seq:
             return Splice(start.seq, trimmed_seq, start=last.end._replace(entry=entry))
+        # The new start lies inside a block, so the block is cut. The start needs the time of the last trimmed message,
+        # which is in an earlier block if the part that is cut off has only a gap.
         timestamp = start.timestamp
         if last.after > start.seq:
             timestamp = blocks.stored(last.after).end.timestamp
@@ -207,17 +225,19 @@ class Cleaner:
 
     def _clean(self, blocks: StoredBlocks) -> Writes:
         """Rewrites the next blocks of the round, or stores that it has ended."""
-        if self._round is None:
+        if self._round is None:  # the scan has asked for this write only to drop trimmed blocks
             self._look_again()
             return Writes()
         old = self._next_blocks(blocks, self._round.ranges)
         if not old:
             return Writes(cleaned=self._round.goal.encode())
         _skip(self._round.ranges, old[-1].end.seq)
+        # Clean blocks at the end need no rewrite. Those in the middle do, because a splice replaces one range.
         while len(old) > 1 and not self._has_hidden(old[-1]):
             old.pop()
         if old[0].after > blocks.state.start.seq:
             before = blocks.stored(old[0].after)
+            # Cleaning shrinks blocks, so they are merged with a small neighbour, or their number would never fall.
             if before.has_room:
                 old.insert(0, before)
         cleaned = (cleaned_run(run, self._retained.purged) for block in old for run in block.runs())
@@ -230,6 +250,7 @@ def _drop_damaged(blocks: StoredBlocks, damage: CorruptBlock) -> Splice:
     """Drops the first block, which can't be read. Its times are not known, so later ones stand for them."""
     start, timestamp = blocks.state.start, blocks.state.base_timestamp
     with suppress(CorruptBlock):
+        # The first later message bounds the dropped ones' time. If it is damaged too, the base's time does.
         later = (run for block in blocks.following(damage.last_seq, blocks.state.base_seq) for run in block.runs())
         timestamp = next((run.timestamp - 1 for run in later), timestamp)
     return Splice(start.seq, damage.last_seq, start=Boundary(damage.last_seq, start.entry, timestamp))

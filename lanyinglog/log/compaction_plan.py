@@ -64,7 +64,8 @@ class CompactionPlan:
         compaction = self._machine.compaction
         self.suspends_byte_limit = False
         if not compaction.hidden_at:
-            return None
+            return None  # nothing was ever hidden, so the log keeps its entries and its storage format
+        # If space is short, even the last hour's entries are compacted. A limit on bytes gets one request a trim.
         if is_full or (is_over_limit and not self._awaits_request):
             request = self.request()
             # Messages may have been hidden while the last request was on its way, and then that did not cover them.
@@ -73,6 +74,7 @@ class CompactionPlan:
                 return request
         self.suspends_byte_limit = is_over_limit and self._is_under_way
         if not self.suspends_byte_limit:
+            # The limit may trim now. If the log exceeds it again, the next trim needs a request of its own.
             self._awaits_request = False
         if now < self._due_at:
             return None
@@ -84,11 +86,12 @@ class CompactionPlan:
                 self._record, self._first_entry, first_index, lambda kept: kept.first_seq >= next_seq
             )
         if first_index <= self._first_entry:
-            return None
+            return None  # a proposal would only add an entry, and an idle log would never rest
         self._due_at = now + INTERVAL_S
         return Compact(first_index)
 
     def lose_leadership(self) -> None:
+        """Forgets what this node has found as the leader, because another leader may hide more messages."""
         self._awaits_request = self._trimmer.hold_report.needs_space = False
 
     def request(self) -> Compact:
@@ -108,6 +111,7 @@ class CompactionPlan:
 
     def _is_recent(self, now: float, wall_ns: int) -> Callable[[EntryRecord], bool]:
         cutoff_ns = wall_ns - RECENT_S * 1e9
+        # A message with a timestamp in the future would stay recent, so its time of arrival at this node counts too.
         aged_seq = self._trimmer.arrivals.last_seq_before(now - RECENT_S)
         return lambda record: record.timestamp >= cutoff_ns and record.first_seq + record.count - 1 > aged_seq
 

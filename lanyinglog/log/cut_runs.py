@@ -42,7 +42,7 @@ def pieces_of(item: Item, remaining: Sequence[range], *, reverse: bool = False) 
 def cleaned_run(run: KeptRun, purged: Purged) -> KeptRun | None:
     """What a block may keep of ``run``: nothing, the run with blank messages, or ``run`` itself if it is clean."""
     if purged.hides(run.topic, run.last_seq):
-        return None
+        return None  # purges and rules hide a topic up to a seq, so the run's earlier messages are hidden too
     deleted = purged.deleted.within(run.first_seq, run.last_seq + 1)
     if not deleted:
         return run
@@ -54,5 +54,5 @@ def cleaned_run(run: KeptRun, purged: Purged) -> KeptRun | None:
     except BadBatch:
         return None  # as in `pieces_of`, no reader gets any of it
     if all(map(decoded.is_blank, indexes)):
-        return run
+        return run  # returning the same object tells the cleaner that the block needs no rewrite
     return run._replace(encoded=decoded.with_blanks(indexes))

@@ -176,9 +176,11 @@ class Trimmer:
         try:
             point, self.obstacle = self._point(retention, log, wall_ns), None
             wanted = point
+            # A consumer group holds messages. A search without its hold shows what the limits alone would remove.
             if log.held_seq <= log.last_seq:
                 wanted = self._point(retention, replace(log, held_seq=SEQ_MAX), wall_ns)
             self.wanted_seq = log.first_seq if wanted is None else wanted.first_seq
+            # A busy group is often a little behind the limits, so only a hold that lasts is worth a report.
             is_overdue = log.held_seq < self._wanted_a_while_ago(now, self.wanted_seq)
             if is_overdue and self.hold_report.is_verified(None, log.held_seq):
                 self.held_bytes = self._bytes_between(log, point, wanted)
@@ -186,11 +188,13 @@ class Trimmer:
                 # A hold is reported all the same, but nothing is deleted by a clock that may have jumped.
                 point = self._point(replace(retention, age_s=None), replace(log, aged_seq=0), wall_ns)
         except CorruptEntry as error:
+            # A trim point that is guessed could remove too much, so nothing is proposed until the record is repaired.
             point, self.obstacle = None, error
         return point
 
     def _point(self, retention: Retention, log: LogExtent, wall_ns: int) -> TrimPoint | None:
         """The trim point among the entries, or else among the blocks."""
+        # The blocks are older than all entries, so a trim point among the entries passes every block too.
         point = trim_point(retention, log, now_ns=wall_ns)
         if point is not None or not self._store.has_blocks():
             return point
@@ -217,6 +221,7 @@ class Trimmer:
     def _wanted_a_while_ago(self, now: float, wanted_seq: int) -> int:
         """Notes ``wanted_seq``, and returns its value of `HELD_S_MIN` ago, or 0."""
         history = self._wanted_seqs
+        # About ten values are precise enough, and they keep the history short however often the leader checks.
         if not history or now - history[-1][0] >= HELD_S_MIN / 10:
             history.append((now, wanted_seq))
         while len(history) > 1 and now - history[1][0] >= HELD_S_MIN:
@@ -234,6 +239,7 @@ class Trimmer:
         return self._machine.holder
 
     def _is_only_trims(self, indexes: range) -> bool:
+        """Whether those entries have only trims. Trimming them would add another, so an idle log would never rest."""
         if len(indexes) > IDLE_ENTRIES_MAX:
             return False
         commands = (command for index in indexes for command in parse_entry(self._store.entry(index).command).commands)
@@ -275,13 +281,15 @@ class Trimmer:
     def rests(self, now: float) -> bool:
         """Whether compaction pauses, to leave time for publishes."""
         if not self.is_compacting:
-            return False
+            return False  # the log's own limits never wait, or the log could outgrow its disk
         if self.lacks_room:
             return True
+        # The pause ends early once publishes have added enough, or the backlog of compaction would only grow.
         return now < self.pace.resumes_at and self._machine.end_bytes < self._rests_until_bytes
 
     def goal(self, *, last_index: int, held: int | None) -> int:
         """The index before which entries may be deleted, or 0. A leader keeps entries from ``held`` on if it can."""
+        # Two entries stay, as in a snapshot, and a checkpoint on disk must include what is deleted (invariant 1).
         goal = min(self._goal, self._checkpointed - 1, last_index - 1)
         first = self.base.applied + 1
         if goal <= first or self.damage is not None:
@@ -294,8 +302,12 @@ class Trimmer:
             limit = self._machine.log_start.retention.bytes
             if limit is not None and self.is_compacting:  # the limit waits for this, while the log grows
                 excess = max(excess, self.bytes_kept - limit)
-            goal = goal if excess > self.excess_bytes_max else held
-        return goal if goal > first else 0
+            # Sending entries is cheaper than a snapshot, but a follower must not fill this disk (invariant 2).
+            if excess <= self.excess_bytes_max:
+                goal = held
+        if goal <= first:
+            return 0
+        return goal
 
     def spare(self, goal: int, needed: int) -> int:
         """Lowers a `goal` to ``needed``, while the entries that this keeps are smaller than the store's free space.
@@ -308,8 +320,12 @@ class Trimmer:
             except CorruptEntry as error:
                 self.obstacle, excess = error, 0
             if not store.has_capacity() or excess > store.bytes_max() - store.bytes_used():
+                # The entries no longer fit. The goal is remembered, because sparing only some of them would not help
+                # the follower.
                 spared = self._unspared = goal
-        return spared if spared > self.base.applied + 1 else 0
+        if spared <= self.base.applied + 1:
+            return 0
+        return spared
 
     @property
     def excess_bytes_max(self) -> int:
@@ -344,8 +360,10 @@ class Trimmer:
         last = min(goal - 1, base.applied + STEP_ENTRIES_MAX)
         bytes_max = STEP_BYTES_MAX
         if not self.is_compacting:
+            # This step stops where compaction begins, because compaction needs smaller steps and a check for room.
             last = min(last, self.retained.first_index - 1)
         elif self.pace.is_busy:
+            # The step shares its write with publishes, whose acknowledgements wait for it.
             bytes_max = COMPACTED_BYTES_MAX
         else:
             bytes_max = IDLE_COMPACTED_BYTES_MAX
@@ -356,6 +374,7 @@ class Trimmer:
             if self.is_compacting and not self._has_room_for(entries):
                 return None
         except CorruptEntry as error:
+            # The base must apply every entry, so a damaged entry can't be skipped. The core asks a peer for it.
             self.damage = error
             return None
         removed, kept_bytes, end_bytes = 0, 0, base.end_bytes
@@ -366,6 +385,7 @@ class Trimmer:
             removed += len(entry.command)
             kept_bytes += sum(len(run.encoded) for run in runs)  # expanded runs can be far larger than their entries
             is_enough = base.rows_since_checkpoint >= STEP_ROWS_MAX or kept_bytes > bytes_max
+            # A step goes beyond its bounds rather than fall behind the publishes of the same write.
             if is_enough and removed >= 2 * bytes_added:
                 break
         if self.obstacle is not None and int(self.obstacle.hint or 0) <= base.applied:
@@ -379,7 +399,7 @@ class Trimmer:
     def _kept_runs(self, entry: Entry, runs: Sequence[RunLocation]) -> list[KeptRun]:
         """What can still be read of the ``runs`` of ``entry``."""
         if not runs or runs[-1][1] + runs[-1][3] <= self.retained.first_seq:
-            return []
+            return []  # the log's own limits have passed the entry's last message
         first_seq, purged = self.retained.first_seq, self.retained.purged
         view, kept = memoryview(entry.command), []
         for topic, seq, timestamp, count, start, stop in runs:
@@ -395,7 +415,8 @@ class Trimmer:
         freed = sum(disk_bytes(len(entry.command)) for entry in entries)
         self._room_needed = 0
         if self._store.room.bytes >= 2 * freed:
-            return True
+            return True  # this is the usual case, and it spares compressing the runs twice
+        # On a nearly full disk, a step that frees more than it takes must still go ahead, so it is measured exactly.
         records = self._store.records(entries[0].index, entries[-1].index)
         kept: list[KeptRun] = []
         for entry, record in zip(entries, records, strict=True):
@@ -408,11 +429,14 @@ class Trimmer:
     def _splice(self, end: Boundary, kept: Sequence[KeptRun]) -> Splice | None:
         """The change that continues the blocks up to ``end`` with the runs ``kept``, or None if none is needed."""
         after = self._store.blocks_end()  # the blocks of a snapshot may reach beyond the base
-        if end.seq <= after or (end.seq < self.retained.first_seq and not self._store.has_blocks()):
+        if end.seq <= after:
             return None
+        if end.seq < self.retained.first_seq and not self._store.has_blocks():
+            return None  # this is plain trimming, and a log without blocks keeps the older storage format
         runs = [run for run in kept if run.first_seq > after]
         with self._store.blocks() as blocks, suppress(KeyError, CorruptBlock):  # the base waits for no repair
             last = blocks.stored(after)
+            # Small steps would otherwise leave many small blocks, which compress badly.
             if last.has_room:
                 after, runs = last.after, [*last.runs(), *runs]
         return Splice(after, end.seq, [(block.key, block.value) for block in pack_blocks(after, end, runs)])

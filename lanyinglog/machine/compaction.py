@@ -49,6 +49,7 @@ class Compaction(OneRow):
         first_index, is_request = _COMMAND.unpack(body)
         if first_index > at.entry:
             raise BadRequest(f"a compaction up to entry {first_index} in entry {at.entry}")
+        # The point never moves back, because nodes may have deleted the entries before it.
         self.first_index, self.changed = max(self.first_index, first_index), True
         if is_request:
             self.requested_at = at.entry
@@ -108,13 +109,14 @@ class Cleaned(NamedTuple):
         were ``deleted`` in between.
         """
         if goal.purged_at != self.purged_at:
-            return [range(1, SEQ_MAX)]
+            return [range(1, SEQ_MAX)]  # a purged topic can be in any block
         # The topics of a rule that is gone now belong to another, and were cleaned only up to its own watermark.
         gone = [rule.watermark for rule in self.rules if goal.rules.get(rule.topics) is None]
         moves = [(min([self.rules.watermark_of(rule.topics), *gone]), rule.watermark) for rule in goal.rules]
         moves += [(seqs.start - 1, seqs.stop - 1) for seqs in deleted]
         ranges: list[range] = []
         for after, last_seq in sorted(move for move in moves if move[0] < move[1]):
+            # Ranges that touch are joined, so that no block is scanned twice.
             if ranges and after < ranges[-1].stop:
                 ranges[-1] = range(ranges[-1].start, max(ranges[-1].stop, last_seq + 1))
             else:

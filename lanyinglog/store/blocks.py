@@ -166,6 +166,7 @@ class Block:
         runs = self.runs()
         end = self.end._replace(seq=last_seq)
         following = next((run for run in runs if run.first_seq > last_seq), None)
+        # The new end must still separate the entries and the times of its two sides, which the first dropped run does.
         if following is not None:
             end = Boundary(last_seq, following.entry, following.timestamp - 1)
         kept = [run for run in runs if after < run.last_seq <= last_seq]
@@ -200,6 +201,7 @@ def _fill_pages(runs: Sequence[KeptRun], totals: Sequence[int], start: int, rati
         stop, frame = _fit(runs, totals, range(start, stop_max), room, ratio)
         if stop == stop_max or _FULL_SHARE * room <= len(frame) <= room:
             return stop, frame
+        # LMDB gives a large value whole pages. The runs leave too much of these empty, or the first run exceeds them.
         pages = max(pages + 1, len(frame) // PAGE_BYTES + 1)
         ratio = (totals[stop] - totals[start]) / len(frame)
 
@@ -210,7 +212,9 @@ def _fit(runs: Sequence[KeptRun], totals: Sequence[int], among: range, room: int
     fitting, too_many = start, among.stop + 1
     frame = b""
     tries = 0
+    # Only compressing shows a frame's size. That is slow, so each try corrects the ratio, and a few tries suffice.
     while fitting + 1 < too_many and (tries < _FITTING_TRIES or not frame):
+        # The guess aims a little low, because a frame that is one byte too large wastes the try.
         guess = bisect_left(totals, totals[start] + 0.98 * room * ratio) - 1
         stop = max(fitting + 1, min(guess, too_many - 1))
         tried = _frame(runs[start:stop])
@@ -221,7 +225,7 @@ def _fit(runs: Sequence[KeptRun], totals: Sequence[int], among: range, room: int
             continue
         fitting, frame = stop, tried
         if len(frame) >= 0.93 * room:
-            break
+            break  # another try would gain too little
     return fitting, frame
 
 
@@ -238,6 +242,7 @@ def _block(after: int, end: Boundary, runs: Sequence[KeptRun], frame: bytes) -> 
     body_bytes = sum(len(run.encoded) + RUN_EXTRA_BYTES for run in runs)
     content = _HEAD.pack(after, end.entry, end.timestamp, len(runs), body_bytes, len(frame)) + frame
     taken = _PAGE_HEADER_BYTES + layout.SEAL_BYTES + len(content)
+    # Such a value gets pages of its own. Without padding, the rest of its last page could keep deleted bytes.
     if taken >= PAGE_BYTES // 2:
         content += bytes(-taken % PAGE_BYTES)
     key = layout.index_key(end.seq)

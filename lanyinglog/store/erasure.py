@@ -328,11 +328,11 @@ def recover(directory: str) -> None:
     crc, size = _COPY_HEAD.unpack_from(record)
     body = record[_COPY_HEAD.size : _COPY_HEAD.size + size]
     if not body or google_crc32c.value(body) != crc:
-        return
+        return  # the copies were never synced, so no write to the data file has begun
     with open(os.path.join(directory, layout.DATA_FILE), "r+b") as data:
         file = PageFile(data.fileno())
         if not body.startswith(file.meta):
-            return
+            return  # a later transaction may have reused these pages, and the copies would destroy them
         for at in range(len(file.meta), len(body), _NUMBER.size + file.page_bytes):
             data.seek(_NUMBER.unpack_from(body, at)[0] * file.page_bytes)
             data.write(body[at + _NUMBER.size : at + _NUMBER.size + file.page_bytes])

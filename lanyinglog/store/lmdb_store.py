@@ -104,10 +104,13 @@ class LmdbStore(StoredLog):
             get = partial(tables.get, layout.META)
             stored, self._stored, has_wal = layout.read_meta(directory, get, tables.txn.id())
             counts = {name: tables.count(name) for name in self._databases}
+        # A node on another node's directory would take over its votes and acknowledgements.
         if stored != identity:
             raise StoreError(f"{directory} belongs to {_describe(stored)}, not to {_describe(identity)}")
         _check_counts(directory, self._stored, counts)
         self._needs_wal = has_wal
+        # The storage format says whether the WAL was in use. After a clean stop LMDB has every entry, so a missing WAL
+        # is no loss.
         if has_wal:
             found = wal.read(directory, wal.load(directory), self._stored)
         else:
@@ -159,6 +162,7 @@ class LmdbStore(StoredLog):
                 undo.callback(os.close, owner)
                 if not os.path.exists(data):
                     _create(path, identity)
+                # Erasure may have torn a page, which must be whole again before anything reads the file.
                 _recover(path)
                 check_pages(data)
                 folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)  # the directory may be renamed
@@ -168,6 +172,7 @@ class LmdbStore(StoredLog):
                 undo.callback(os.close, descriptor)
                 env = _open_environment(path, map_bytes)
                 undo.callback(env.close)
+                # A reader that was killed keeps its slot, and with it pages that could never be reused.
                 env.reader_check()
                 _extend_file(data, env)
                 store = cls(path, owner, descriptor, folder, env, identity, map_bytes)
@@ -208,6 +213,7 @@ class LmdbStore(StoredLog):
         try:
             if not os.path.samestat(os.stat(os.path.join(self.directory, layout.DATA_FILE)), os.fstat(self._data)):
                 raise StoreError(f"{self.directory} was replaced while its node was running")
+            # The WAL is read before the tables, so an entry that is flushed meanwhile is in at least one of them.
             newest = wal.load(self.directory)
             with self._reading():
                 yield from hot_copy.parts(newest, self._data, self._env, check)
@@ -226,6 +232,7 @@ class LmdbStore(StoredLog):
         except (OSError, StorageFull) as error:
             if isinstance(error, OSError) and error.errno not in FULL:
                 raise StoreError(f"{self.directory} can't be used: {error}") from error
+            # The disk is full, so the log runs without a WAL. What only the WAL has must get into LMDB first.
             self._needs_wal = False
             if self._state != self._stored:
                 self._fold(self._with_unfolded(Writes()))
@@ -241,6 +248,7 @@ class LmdbStore(StoredLog):
             super().fold()
             return 0, 0
         except StorageFull:
+            # LMDB has no room for the entries. Writing the same records in their place needs none, and syncs them too.
             found = wal.load(self.directory)
             if not number or found is None:
                 raise
@@ -254,6 +262,7 @@ class LmdbStore(StoredLog):
             self._write_blocks(at, data)
 
     def _write_blocks(self, at: int, data: bytes) -> None:
+        # After a failed sync, the kernel may report success for data that it has dropped.
         if self._failure is not None:
             raise self._failure
         file = self._wal_file
@@ -303,6 +312,7 @@ class LmdbStore(StoredLog):
         for _ in range(wal.WAL_BYTES // _WAL_STEP_BYTES):
             with self._changing_wal:
                 transaction, end = self._wal_written
+                # Records that follow the newest transaction have entries that LMDB lacks, so they must stay.
                 needed = end if transaction == self._stored.transaction else 0
                 stop = self._wal_zero_from
                 start = max(needed, stop - _WAL_STEP_BYTES)
@@ -363,6 +373,7 @@ class LmdbStore(StoredLog):
                 meta, version = databases[layout.META], layout.format_of(after, has_wal=self._needs_wal)
                 txn.put(layout.STATE_KEY, layout.encode_state(after), db=meta)
                 txn.put(layout.FORMAT_KEY, layout.encode_format(version), db=meta)
+            # A database that this transaction has created exists only now that it has committed.
             self._databases = databases
             self._flush_meta_page()
             self.check_file()

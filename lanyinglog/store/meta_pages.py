@@ -62,7 +62,7 @@ def check_live_pages(path: str) -> None:
         check_pages(path)
     except StoreError:
         time.sleep(_WRITE_S)
-        if meta_fingerprint(path) == before:
+        if meta_fingerprint(path) == before:  # nobody has written meanwhile, so the check has seen a steady file
             raise
 
 
@@ -98,10 +98,12 @@ def find_disagreement(descriptor: int, page_bytes: int, head: bytes) -> str | No
         if (meta.number, meta.flags, meta.magic, meta.version) != (number, IS_META, _MAGIC, _VERSION):
             return f"meta page {number} is invalid"
         newest, transaction = _newest_freed(descriptor, page_bytes, meta.free_root), meta.transaction
+        # This is check 2. The first transaction has freed no page.
         if newest != (transaction if transaction > 1 else None):
             return f"meta page {number} is of transaction {transaction}, but the tree that it names is not"
         transactions.append(transaction)
     even, odd = transactions
+    # This is check 1. With a wrong number, LMDB might open the older tree.
     if even % 2 or not odd % 2 or abs(even - odd) != 1:
         return f"its meta pages are of transactions {even} and {odd}, which do not follow each other"
     return None
@@ -112,7 +114,9 @@ def _newest_freed(descriptor: int, page_bytes: int, root: int) -> int | None:
     if root == NO_PAGE:
         return None
     number = root
+    # It follows the last child of each page. The depth is bounded, because damaged pages could form a cycle.
     for _ in range(DEPTH_MAX):
+        # The offset of such a page would overflow the system call's argument.
         if number > NO_PAGE // page_bytes // 2:
             return -1
         page = os.pread(descriptor, page_bytes, number * page_bytes)

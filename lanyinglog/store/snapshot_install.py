@@ -36,6 +36,7 @@ def take_step(tables: Tables, state: LogState, *, keys_max: int) -> LogState:
     """
     assert state.installing and state.staging is not None
     left = tables.count(layout.STAGED)
+    # No row has moved yet, so all that the tables have is of the old log.
     if left == state.staging.rows:
         emptied = _OLD if state.compacted is not None else (*_OLD, layout.BLOCKS)
         old = ((table, item) for table in emptied for item in tables.items(table))
@@ -45,12 +46,14 @@ def take_step(tables: Tables, state: LogState, *, keys_max: int) -> LogState:
         if gone:
             return state
     if left:
+        # The rows move within one transaction, so after a crash each is either staged or installed.
         rows = [row for _, row in _some(((layout.STAGED, item) for item in tables.items(layout.STAGED)), keys_max)]
         tables.append(layout.ROWS, rows)
         tables.append(layout.BASE, rows)
         for key, _ in rows:
             tables.delete(layout.STAGED, key)
         return state
+    # The entries come last, together with the state that ends the installation.
     tables.append(layout.ENTRIES, list(tables.items(layout.ARRIVALS)))
     tables.clear(layout.ARRIVALS)
     return installed(state)

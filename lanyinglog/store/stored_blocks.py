@@ -26,6 +26,7 @@ class StoredBlocks:
         if not state.start.seq < seq <= state.blocks_end:
             raise KeyError(seq)
         before, found = self._tables.around(layout.BLOCKS, layout.index_key(seq))
+        # A damaged block can't tell its own range, so its neighbours' keys bound the range that has to be repaired.
         after = state.start.seq
         if before is not None:
             after = min(max(after, int.from_bytes(before[0])), seq - 1)
@@ -36,6 +37,7 @@ class StoredBlocks:
         except layout.Damaged as error:
             last_seq = max(seq, min(int.from_bytes(found[0]), state.blocks_end))
             raise CorruptBlock(after, last_seq, str(error)) from error
+        # The ranges leave no hole, so a block that begins later shows that one is lost. It must not pass for a gap.
         if block.after >= seq:
             raise CorruptBlock(after, block.after, "is missing")
         return block

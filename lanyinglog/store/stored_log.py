@@ -124,6 +124,7 @@ class StoredLog(ABC):
     def write(self, writes: Writes) -> None:
         """Makes one synced write, from any thread, but only one at a time."""
         wal = self._wal
+        # The WAL takes only appends and votes, so that recovery never has to undo anything.
         if wal is not None and writes.only_grows and len(self._unfolded) < ENTRIES_MAX:
             before = self._state.hard
             after = advance(self._state, writes)
@@ -135,6 +136,7 @@ class StoredLog(ABC):
                     self._unfolded[entry.index] = entry
                 self._state = after
                 return
+        # The transaction makes the WAL's records obsolete, so it must include their entries.
         self._fold(self._with_unfolded(writes))
 
     def fold(self) -> None:
@@ -375,6 +377,8 @@ class StoredLog(ABC):
         owned = tables.get(table, table_rows.OWNED_FROM)
         if owned is not None:
             count += 1 + table_rows.decode_size(self._unsealed(table_rows.OWNED_FROM, owned)).rows
+        # A checksum can't show that a row is missing, and a state without one of its rows would differ from the other
+        # nodes'.
         if count != expected:
             raise self._damaged(f"it has {count} rows, its state says {expected}")
 
