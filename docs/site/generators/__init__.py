@@ -12,11 +12,23 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
-from generators import commands, index, monitoring, protocol, protocol_example, python_api, results, routes, settings
+from generators import (
+    commands,
+    features,
+    index,
+    monitoring,
+    protocol,
+    protocol_example,
+    python_api,
+    results,
+    routes,
+    settings,
+)
 from generators.index import ROOT
 
 PARTS: Mapping[str, Callable[[], str]] = {
     "index": index.index,
+    "features": features.features,
     "commands": commands.commands,
     **{f"python-{name}": partial(python_api.page, name) for name in python_api.PAGES},
     "python-errors": python_api.errors,
