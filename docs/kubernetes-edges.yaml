@@ -27,7 +27,7 @@ spec:
       securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}, fsGroup: 999}
       containers:
         - name: edge
-          image: lanyinglog:0.11.0
+          image: lanyinglog:0.12.0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: [edge, --config, /secret/edge.toml, --web-listen, "0.0.0.0:7620", --web-behind-proxy, --processes, "2"]
           env: # for commands in the pod

@@ -59,7 +59,7 @@ spec:
                 matchLabels: {app: lanyinglog}
       containers:
         - name: node
-          image: lanyinglog:0.11.0
+          image: lanyinglog:0.12.0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: [node]
           env:
@@ -131,7 +131,7 @@ spec:
       securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}, fsGroup: 999}
       containers:
         - name: pusher
-          image: lanyinglog:0.11.0
+          image: lanyinglog:0.12.0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: [pusher, --config, /secret/pusher.toml, --metrics-listen, "0.0.0.0:9420"]
           env: # for commands in the pod

@@ -1,3 +1,3 @@
 """The version, in a module of its own so that any layer can import it without a cycle."""
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"

@@ -4,7 +4,7 @@
 
   <groupId>lanyinglog</groupId>
   <artifactId>lanyinglog-client</artifactId>
-  <version>0.11.0</version>
+  <version>0.12.0</version>
   <name>lanyinglog client</name>
   <description>The client of lanyinglog for Android apps and JVM backends</description>
   <licenses>

@@ -24,7 +24,7 @@
     <dependency>
       <groupId>lanyinglog</groupId>
       <artifactId>lanyinglog-client</artifactId>
-      <version>0.11.0</version>
+      <version>0.12.0</version>
     </dependency>
   </dependencies>
 </project>
