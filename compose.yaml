@@ -37,7 +37,7 @@ services:
     entrypoint: [sh, -c, "test -s /secret/cluster || (umask 077 && head -c 32 /dev/urandom | base64 > /secret/cluster)"]
     volumes: ["secret:/secret"]
 
-  # A further log is at a client port plus 1000, 1001 ... That needs client ports with room between them: 7420, 7460, 7480.
+  # An additional log is at a client port plus 1000, 1001 ... That needs client ports with room between them: 7420, 7460, 7480.
   n1:
     <<: *node
     environment: { <<: *settings, LANYINGLOG_NODE: n1, LANYINGLOG_CLIENTS: "n1=n1:7420" }

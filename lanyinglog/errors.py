@@ -182,7 +182,7 @@ class KeyReused(BadRequest):
     code = "key_reused"
     advice = (
         "a retry is already stored, so do not send it again; if attempts may differ, pass identified_by with each,"
-        " also the first; only a new operation gets a new key"
+        " even the first; only a new operation gets a new key"
     )
 
     @property

@@ -286,7 +286,7 @@ def logs(sizes: Sizes, log: Log) -> None:
         more_mb = sum(several.group.memory_bytes(node) - one.group.memory_bytes(node) for node in one.nodes) / 1e6
         log(
             f"the nodes lead {_leaders(several, [MAIN, *names])} of {LOGS} logs;"
-            f" a further log takes {more_mb / len(names) / len(one.nodes):.0f} MB on each"
+            f" an additional log takes {more_mb / len(names) / len(one.nodes):.0f} MB on each"
         )
         title = f"{sizes.messages:,} messages of {PAYLOAD_BYTES} B"
         clusters = {f"{LOGS} logs": several, "one log": one}

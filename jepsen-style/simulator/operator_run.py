@@ -50,7 +50,7 @@ MISTAKES = {
     "another cluster's directory": (_REFUSED, _UNKNOWABLE, _UNKNOWABLE),
 }
 """The verdicts for one node of three, for a majority, and for all."""
-SHAPES = ("new cluster", "grown cluster", "grown further log")
+SHAPES = ("new cluster", "grown cluster", "grown additional log")
 CELLS = list(product(MISTAKES, (1, 2, 3), SHAPES))
 REMINDED_WITHIN = 3
 """Election timeouts for a reconnect, a rejected append and the leader's reminder. A node that ignores the reminder
@@ -133,7 +133,7 @@ class OperatorRun:
                 self._wait_for_writes()
                 self._until(f"{node.name} is added", partial(self._add, node))
         for node in self._nodes:
-            if self._shape == "grown further log":  # as in `node.logs.assignment`
+            if self._shape == "grown additional log":  # as in `node.logs.assignment`
                 node.settings = founders if node.name in founders else [one for one in names if one != node.name]
                 node.listed = names
             else:

@@ -219,7 +219,7 @@ def _parser() -> argparse.ArgumentParser:
     schedule("--each-fault", action="store_true", help="inject each fault once, in random order, however long it takes")
     add("--nodes", type=int, metavar="N", help="nodes of the cluster (3)")
     add("--edges", type=int, choices=range(10), metavar="N", help="edges, which all clients then use (0)")
-    add("--logs", type=int, choices=range(10), metavar="N", help="further logs, created during the run (0)")
+    add("--logs", type=int, choices=range(10), metavar="N", help="additional logs, created during the run (0)")
     add("--operations", type=float, metavar="N", help=f"target rate of writes a second ({OPERATIONS_S})")
     add("--report", type=Path, metavar="DIR", help="the directory for the report (jepsen-report/TIME)")
     add("--defect", choices=sorted(DEFECTS), metavar="NAME", help="plant a defect: the run must find it")

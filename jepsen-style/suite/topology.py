@@ -96,7 +96,7 @@ _RESERVED = ExitStack()
 
 def _on_loopback(nodes: Sequence[str], logs: int) -> list[NodeAddresses]:
     """A row of ports for each node: its client, MQTT and HTTP ports with their proxies, its peer port, and two
-    proxies to each other node. Each further log has as many rows again."""
+    proxies to each other node. Each additional log has as many rows again."""
     count = len(nodes)
     row = 2 * count + 6
     offsets = tuple(count * row * number for number in range(1, logs + 1))

@@ -227,7 +227,7 @@ class Folder:
         return self._listing
 
     def last_uploaded(self) -> int:
-        """The highest index that entries or confirmations name, also damaged ones."""
+        """The highest index that entries or confirmations name, even damaged ones."""
         _, confirmations, ranges = self._listed()
         last = max((entries.last for entries in copy(ranges)), default=0)
         if confirmations:
@@ -235,7 +235,7 @@ class Folder:
         return last
 
     def last_known(self) -> int:
-        """The highest index that entries, confirmations or the newest finished base name, also damaged ones."""
+        """The highest index that entries, confirmations or the newest finished base name, even damaged ones."""
         newest_first = reversed(self.base_names)
         last = self.last_uploaded()
         for name in newest_first:

@@ -88,7 +88,7 @@ class ArchiveContext:
     problems: dict[str, str] = field(default_factory=dict)
     """Why each step is failing now."""
     tasks: dict[str, TaskHistory] = field(default_factory=dict)
-    """By step, also for those that are not failing now."""
+    """By step, even for those that are not failing now."""
     gap: str | None = None
     """The newest one that is not reported yet."""
     logs: list[str] = field(default_factory=list)

@@ -176,7 +176,7 @@ class AdministrationCalls(ABC):
         return await self.ask("rule_set", topics=check_filter(topics), remove=remove, **limits)
 
     async def set_table(self, table: str, *, max_age: float | timedelta | None) -> None:
-        """Lets each row of ``table`` expire ``max_age`` seconds after its last write, also those that it has now.
+        """Lets each row of ``table`` expire ``max_age`` seconds after its last write, including those that it has now.
 
         None ends that. Raises `BadRequest` for one of lanyinglog's own tables.
         """

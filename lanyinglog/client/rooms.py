@@ -272,7 +272,7 @@ async def _checked_parts(memberships: Iterable[Membership], fields: tuple[str, .
 
 
 async def leave_all_rooms(client: LogAccess, user: str) -> None:
-    """Removes ``user`` from every room, also from one whose name is not valid."""
+    """Removes ``user`` from every room, even from one whose name is not valid."""
     table, prefix, after = client.table(ROOMS_TABLE), rooms.user_prefix(user), None
     while True:
         page = await table.page(prefix, after=after, linearizable=after is None)

@@ -109,7 +109,7 @@ def _is_text(value: bytes | memoryview) -> bool:
 
 
 def dumps(value: object) -> bytes:
-    """Encodes ``value`` as JSON on one line, also for readers that use `str.splitlines`, as requests and httpx do."""
+    """Encodes ``value`` as JSON on one line, even for readers that use `str.splitlines`, as requests and httpx do."""
     text = json.dumps(value, ensure_ascii=False)
     if not text.isascii():
         text = text.replace("\x85", "\\u0085").replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")

@@ -55,7 +55,7 @@ def expanded_bytes(batch: bytes) -> int:
 def check_messages(batch: BatchView, reads_headers: bool = False) -> None:
     """Raises `BadBatch` if a message exceeds a limit, or a run's body does not match its header.
 
-    With ``reads_headers``, also for headers that are no text. That may cost as much as storing a small message, so it
+    With ``reads_headers``, even for headers that are no text. That may cost as much as storing a small message, so it
     is only for clients with limited rights.
     """
     encoded = batch.encoded

@@ -284,7 +284,7 @@ class CloseSession(NamedTuple):
 class JointPublish(NamedTuple):
     """The messages of the connections ``epochs`` in one ``batch``, which changes no table.
 
-    It is refused as a whole, also if one of the connections has ended. Its result has no session.
+    It is refused as a whole, even if one of the connections has ended. Its result has no session.
     """
 
     epochs: Sequence[int]

@@ -106,7 +106,7 @@ class LetterIndex:
         self._count += len(letters)
 
     def letters_of(self, group: GroupId, seqs: Collection[int]) -> list[IndexedLetter]:
-        """The letters that stem from one of ``seqs``, also through redrives, the oldest first."""
+        """The letters that stem from one of ``seqs``, even through redrives, the oldest first."""
         columns = self._groups.get(group)
         if columns is None:
             return []

@@ -1,4 +1,4 @@
-"""Connects to a node by its host name, also while DNS fails or is stale. It works under asyncio and trio.
+"""Connects to a node by its host name, even while DNS fails or is stale. It works under asyncio and trio.
 
 Each connection asks DNS. If that fails or is slow, the name's last answer in this process serves instead. A slow lookup
 goes on in its thread, so a later connection has its answer. Callers check who has answered, as they must with DNS too.

@@ -110,7 +110,7 @@ class Manifest:
 
 
 def peek(directory: Path) -> tuple[Identity, LogState]:
-    """The identity and state of the log in ``directory``, also while its node runs; `StoreError` if it can't be
+    """The identity and state of the log in ``directory``, even while its node runs; `StoreError` if it can't be
     read."""
     identity, state, _ = _look(directory, with_term=False)
     return identity, state

@@ -470,7 +470,7 @@ class LmdbStore(StoredLog):
             }
         nodes = {name: tree["branch_pages"] + tree["leaf_pages"] for name, tree in trees.items()}
         used = {name: nodes[name] + tree["overflow_pages"] for name, tree in trees.items()}
-        # The base goes through every size that the state has had, also if those rows are deleted by now.
+        # The base goes through every size that the state has had, even if those rows are deleted by now.
         if used[layout.ROWS] >= self._state_peak[0] or self._stored.first > self._state_peak[1]:
             self._state_peak = used[layout.ROWS], self._stored.applied
         tree = max(nodes[layout.ROWS], nodes[layout.BASE])

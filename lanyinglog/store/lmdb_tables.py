@@ -75,7 +75,7 @@ class Tables:
         return int(self.txn.stat(self._databases[table])["entries"])
 
     def put(self, table: bytes, key: bytes, value: bytes) -> None:
-        """Stores ``value``, also if the key has one already."""
+        """Stores ``value``, even if the key has one already."""
         self.txn.put(key, value, db=self._databases[table])
 
     def add(self, table: bytes, key: bytes, value: bytes) -> bool:

@@ -205,7 +205,7 @@ class StoredLog(ABC):
         return self._state.joined
 
     def installing(self) -> bool:
-        """Whether a snapshot is replacing the log. Until that is done, also after a restart, only `install_step` may be
+        """Whether a snapshot is replacing the log. Until that is done, even after a restart, only `install_step` may be
         called."""
         return self._state.installing
 

@@ -113,7 +113,7 @@ const EARLIER_MAY_BE_SENT = t`An earlier attempt may have been sent: check that 
 const unansweredKeys = (path) => `unanswered keys ${path}` // their name in the storage
 
 /**
- * Posts `body` under an idempotency key of its own. That is kept, also over a reload, until a reply says that a body is
+ * Posts `body` under an idempotency key of its own. That is kept, even over a reload, until a reply says that a body is
  * stored. So the node takes the same body for a repetition until then, and for a new one afterwards.
  */
 async function postOnce(path, body) {

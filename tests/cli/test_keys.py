@@ -226,7 +226,7 @@ def test_a_further_key_with_push_or_rooms_needs_a_yes(node: Closed, first, furth
     assert node.run("key", "add", "bolt", "--subscribe", "bolt.{sub}").code == 0
     assert node.run("key", "set", "bolt", *further).code == 2
     assert node.run("key", "set", "bolt", *further, "--yes").code == 0
-    assert node.run("key", "set", "bolt", *further, "--watch").code == 0, "it gains nothing that needs a yes"
+    assert node.run("key", "set", "bolt", *further, "--watch").code == 0, "it gains nothing to confirm"
 
 
 def test_push_is_a_right_of_a_keys_users_which_a_token_can_give_up(node: Closed) -> None:

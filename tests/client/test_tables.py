@@ -297,9 +297,9 @@ def test_a_read_asks_for_the_commit_of_a_message_but_not_for_what_a_subscription
         pytest.param("main", OLD, True, 1, id="a job of main"),
         pytest.param("main", RESTORED, True, 0, id="of a restored copy"),
         pytest.param("main", (), True, 0, id="of an unknown cluster"),
-        pytest.param("work", OLD, True, 2, id="of a further log"),
-        pytest.param("work", OLD, False, 0, id="of a further log, while main has no leader"),
-        pytest.param("work", RESTORED, True, 0, id="of another cluster's further log"),
+        pytest.param("work", OLD, True, 2, id="of an additional log"),
+        pytest.param("work", OLD, False, 0, id="of an additional log, while main has no leader"),
+        pytest.param("work", RESTORED, True, 0, id="of another cluster's additional log"),
     ],
 )
 def test_a_handlers_read_includes_its_job_through_any_client_of_that_cluster(

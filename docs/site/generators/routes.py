@@ -56,7 +56,7 @@ def _meaning(schema: Json) -> str:
 
 
 def _fields(schema: Json, path: str = "") -> Iterator[tuple[str, str, str, str]]:
-    """A row for each field, also for those of nested objects that have no schema of their own."""
+    """A row for each field, even for those of nested objects that have no schema of their own."""
     for name, field in schema.get("properties", {}).items():
         inner = f"{path}.{name}".lstrip(".")
         yield code(inner), "yes" if name in schema.get("required", ()) else "", _type(field), _meaning(field)

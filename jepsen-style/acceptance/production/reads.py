@@ -55,7 +55,7 @@ def reading_commands(command: click.Command = program, name: str = "") -> Iterat
 
 
 def command_lines(name: str, command: click.Command, examples: Mapping[str, str]) -> list[list[str]]:
-    """The arguments for each output format, and for a further log."""
+    """The arguments for each output format, and for an additional log."""
     if name in ARGUMENTS:
         words = [word.format_map(examples) for word in ARGUMENTS[name].split()]
     else:

@@ -176,7 +176,7 @@ def _require_same_state(site: MixedInstallation, upgraded: Sequence[str]) -> Non
         rows = [row for row in site.run(TODAY, DOCTOR, codes=(0, 4)) if row["check"] in ("history", "state")]
         require(all(row["ok"] for row in rows), f"doctor says {rows}")
         states = [row for row in rows if row["check"] == "state"]
-        left_out = {row["node"] for row in states if row["advice"]}  # of further logs, doctor prints only such notes
+        left_out = {row["node"] for row in states if row["advice"]}  # of additional logs, doctor prints only such notes
         return (not states or not left_out.isdisjoint([None, *upgraded])) and f"doctor says {rows}"
 
     wait_until(lacking)

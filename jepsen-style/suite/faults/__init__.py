@@ -73,7 +73,7 @@ class Fault(Protocol):
 
 
 def possible(*, edges: int, logs: int) -> tuple[str, ...]:
-    """The faults that a run with these numbers of edges and of further logs can have."""
+    """The faults that a run with these numbers of edges and of additional logs can have."""
     left_out = (() if edges else OF_EDGES) + (OF_ONE_LOG if logs else OF_LOGS)
     return tuple(name for name in ALL_NAMES if name not in left_out)
 

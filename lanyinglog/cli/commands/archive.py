@@ -154,7 +154,7 @@ def run(
     timeout_s: float,
     log_format: str,
 ) -> None:
-    """Copy all logs to ARCHIVE until SIGTERM or Ctrl-C, also those that are created later.
+    """Copy all logs to ARCHIVE until SIGTERM or Ctrl-C, including those that are created later.
 
     It needs admin rights, and keeps no files of its own. Several archivers may write to one archive.
     """

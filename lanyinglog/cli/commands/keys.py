@@ -254,7 +254,7 @@ def _keys_by_name(client: Client) -> dict[str, dict[str, Any]]:
 
 
 def _confirm_shared_users(name: str, given: Mapping[str, Any], keys: Mapping[str, Mapping[str, Any]]) -> None:
-    """Asks for a yes if the key ``name`` gains --push or {room}, and another key has either. Inboxes, devices and
+    """Asks to confirm if the key ``name`` gains --push or {room}, and another key has either. Inboxes, devices and
     rooms belong to a user's name, whichever key has signed the token.
     """
     if is_rule(name) or _per_user_features(given) <= _per_user_features(keys.get(name, {})):
@@ -328,7 +328,7 @@ def _key_set(content: bytes, name: str) -> dict[str, str]:
 def _explain(rule: str) -> None:
     """Prints whom a new rule applies to, because no other output shows it."""
     if rule == OTHERS:
-        output.note(f"{rule} applies to every certificate without a rule of its own, also to {ADMIN}")
+        output.note(f"{rule} applies to every certificate without a rule of its own, even to {ADMIN}")
         output.note(f"nodes keep all permissions, and so do certificates that list the host {PUSHER_HOST}")
         output.note("if it applies to you too, a node's certificate (--dir or --tls-cert) still has full access")
     elif rule == ANYONE:
@@ -390,7 +390,7 @@ def _with_room_changes(given: dict[str, Any], known: dict[str, Any]) -> dict[str
 def change(name: str, yes: bool, client: Client, form: str, **rights: Any) -> None:
     """Change the permissions of KEY.
 
-    The change takes effect immediately, also for existing tokens. Permissions that you do not specify are unchanged.
+    The change takes effect immediately, even for existing tokens. Permissions that you do not specify are unchanged.
     """
     given, keys = _given(rights), _keys_by_name(client)
     known = keys.get(name, {})

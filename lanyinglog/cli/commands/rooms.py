@@ -114,7 +114,7 @@ def _print_change(verb: str, listed: _Roles, name: str | None, form: str) -> Non
 @_MEMBERS
 @click.option("--role", metavar="ROLE", help='Their role, for {room:ROLE} in a key, or "" for plain members.')
 @click.option("--role-column", metavar="TITLE", help='The column of --file that has the roles, or "" for none.  [role]')
-@click.option("--any-role", is_flag=True, help="Take the roles of --file as written, also if no key names them.")
+@click.option("--any-role", is_flag=True, help="Take the roles of --file as written, even if no key names them.")
 @click.option("--replace", is_flag=True, help="Also remove all other members of those rooms. It shows them and asks.")
 @click.option("--dry-run", is_flag=True, help="With --replace: only show what would change.")
 @click.option("--yes", is_flag=True, help="Do not ask about users who look mistyped, or before --replace removes any.")

@@ -27,8 +27,8 @@ LOGS_PROXIED_MAX = 8
 """The most logs besides ``main`` whose traffic the delay proxy carries. A log's peers are at their node's address plus
 an offset, so the proxy needs ports for each log too."""
 _PROXY_PORTS_MAX = 200
-"""The number of ports up to which the delay proxy takes on further logs. With many zones it covers fewer logs, because
-some systems allow only 256 open files."""
+"""The number of ports up to which the delay proxy takes on additional logs. With many zones it covers fewer logs,
+because some systems allow only 256 open files."""
 
 
 def parse_distance(_ctx: click.Context, param: click.Parameter, value: str | None) -> float:

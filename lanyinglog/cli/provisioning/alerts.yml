@@ -64,7 +64,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 14 days, or is unusable"
-          description: "Run lanyinglog cert renew, and copy all .pem files, also those of pushers and of Prometheus."
+          description: "Run lanyinglog cert renew, and copy all .pem files, including those of pushers and of Prometheus."
       - alert: LanyinglogCaExpires
         expr: min by (cluster) (lanyinglog_ca_end_time_seconds) - time() < 90 * 86400
         for: 5m

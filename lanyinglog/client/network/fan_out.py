@@ -22,7 +22,7 @@ async def fan_out(
     grace_s: float = 0.0,
     head_start_s: Callable[[Address], float] = lambda _: 0.0,
 ) -> None:
-    """Calls ``ask`` once for each address, also for those that the calls add to ``addresses``.
+    """Calls ``ask`` once for each address, even for those that the calls add to ``addresses``.
 
     The next call begins after the ``head_start_s`` of the last, or when one ends. Once ``is_enough()`` has held for
     ``grace_s``, the remaining calls are cancelled. So they are by the first error, which is raised without a group.

@@ -55,7 +55,7 @@ def is_flushed_after(error: BaseException | None) -> bool:
 class Publisher(Source, AsyncWithOnly):
     """Sends messages in order (P5), batched and pipelined. Created by `Client.publisher`; use it in ``async with``.
 
-    Leaving the block waits for all outcomes and raises the first failure, also after an exception or `sys.exit`. Only
+    Leaving the block waits for all outcomes and raises the first failure, even after an exception or `sys.exit`. Only
     a cancellation and Ctrl-C leave it at once. A publisher stops at its first failure, so the stored messages are a
     prefix of those sent. The remaining ones fail at once, and later calls raise the failure.
     An exception in ``on_ack`` counts as a failure. The client's other publishers are unaffected.

@@ -123,7 +123,7 @@ async def _broadcasts_by_user(
     }
     keys = {f"{audience}{suffixes[user]}" for user in users for audience in possible[user]}
     members = await paged_get(client.table(names.MEMBERS_TABLE), keys, linearizable=False)
-    # A broadcast's id is the time at which it began, also for a scheduled one.
+    # A broadcast's id is the time at which it began, even for a scheduled one.
     first_ids = {key: notification_id(joined_at(row)) for key, row in members.items()}
     if ALL in audiences:
         rows = await paged_get(

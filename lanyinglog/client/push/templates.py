@@ -57,7 +57,7 @@ class Templates:
         default: str | None = None,
         vendor_ids: Mapping[str, str | None] | None = None,
     ) -> Template:
-        """Changes the given parts of a template. Unlike `set`, it keeps what is not given, also if others change it at
+        """Changes the given parts of a template. Unlike `set`, it keeps what is not given, even if others change it at
         the same time.
 
         None removes a language, a field of its texts, or a vendor's id.

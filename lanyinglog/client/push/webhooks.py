@@ -136,7 +136,7 @@ class Webhooks:
         - ``backoff``: the delays between attempts. After the last attempt, a message becomes a dead letter.
         - ``concurrency``, ``rate``, ``request_timeout``, ``headers``: see `set`
 
-        The filters may span logs, also those that are created later. ``start`` then can't be a seq.
+        The filters may span logs, including those that are created later. ``start`` then can't be a seq.
         """
         endpoint = Endpoint(check_name(name), check_url(url), time.time())
         filters = group_filters(name, filter)

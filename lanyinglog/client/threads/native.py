@@ -1,4 +1,4 @@
-"""Threads of the operating system, also in a program that gevent has patched.
+"""Threads of the operating system, even in a program that gevent has patched.
 
 gevent turns threads into greenlets of one thread. An event loop in a greenlet would count as running in all the others,
 which breaks a second loop and frameworks that test for one. So the blocking client's loop always gets a real thread,

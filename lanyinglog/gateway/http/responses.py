@@ -54,7 +54,7 @@ _ADVICE: dict[type[LanyingError], str] = {
     UnknownLog: "POST /v1/do/logs lists the logs; the first is called main",
     KeyReused: (
         "a retry is already stored, so do not send it again; if retries may differ, add the parameter identified_by=key"
-        " to each, also the first; only a new operation gets a new Idempotency-Key"
+        " to each, even the first; only a new operation gets a new Idempotency-Key"
     ),
     UnknownGroup: "POST /v1/do/groups lists the groups of all logs; a fetch with a filter creates one",
 }

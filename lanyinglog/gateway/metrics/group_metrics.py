@@ -58,5 +58,5 @@ def _metrics(census: Census) -> Iterator[Metric]:
     yield counters("group_acked_messages", "Messages that the group has acknowledged.", "group", acked)
     text = "Attempts that have failed or were rejected, since this node began to lead."
     yield counters("group_failures", text, "group", {row.group: row.failures for row in named})
-    text = "Messages that have become dead letters, also if they were redriven or dropped since."
+    text = "Messages that have become dead letters, even if they were redriven or dropped since."
     yield counters("group_dead_lettered_messages", text, "group", {row.group: row.dead_lettered for row in named})

@@ -93,7 +93,7 @@ class Broadcast:
         if not isinstance(listed, list | tuple):
             raise BadRequest(f"a broadcast needs a title, or a list of variants, not {variants!r:.99}")
         if best_time and shared.get("ttl") is None:
-            shared["ttl"] = 2 * TTL_S  # so that every hour of the day can be chosen, also after a trial
+            shared["ttl"] = 2 * TTL_S  # so that every hour of the day can be chosen, even after a trial
         notifications = tuple(_variant(shared, _own_fields(variant)) for variant in listed)
         return cls(audience, notifications, best_time, top, TRIAL_S if trial is None else trial, at)
 

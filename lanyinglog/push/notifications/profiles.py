@@ -278,7 +278,7 @@ class Profile:
         return tuple(filter(None, (self.preferences.language, device.language if device else None)))
 
     def device(self, id: str | None) -> Device | None:
-        """The device that has ``id``, also as an alias."""
+        """The device that has ``id``, even as an alias."""
         return self.devices.get(id or "") or next(
             (device for device in self.devices.values() if id in device.aliases), None
         )

@@ -1,4 +1,4 @@
-"""Quiet hours: a daily span on the user's own clock, also on the days on which that clock changes."""
+"""Quiet hours: a daily span on the user's own clock, even on the days on which that clock changes."""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ class WebhookInfo:
     letters: int
     """The number of its dead letters."""
     missed: int
-    """An upper bound on the messages that retention or a full list of dead letters took, also of other topics."""
+    """An upper bound on the messages that retention or a full list of dead letters took, even of other topics."""
     delivered: int
     """The number of messages that it has delivered since it was added."""
     counts: Mapping[str, int]

@@ -25,7 +25,7 @@ OUTBOX_PARSERS: Parsers = {"database": _parse_text, "database_file": parse_path,
 def database_url(
     database: str | None = None, database_file: Path | None = None, database_variable: str | None = None
 ) -> str:
-    """Returns the URL of the outbox's database from the one source that is given. Raises `ConfigError`, also if the
+    """Returns the URL of the outbox's database from the one source that is given. Raises `ConfigError`, even if the
     extra ``sql`` is missing.
     """
     if [database, database_file, database_variable].count(None) != 2:

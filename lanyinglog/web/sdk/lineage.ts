@@ -86,7 +86,7 @@ function raise(newest: NewestSeqs, lineage: Lineage, seq: number): void {
 export class SeenSeqs {
   /** The newest eras of the log that a server has named. */
   lineage: Lineage = []
-  /** For `main`: whether a job of a further log has arrived since the leader was last asked for the newest seq. */
+  /** For `main`: whether a job of an additional log has arrived since the leader was last asked for the newest seq. */
   _hasForeignJob = false
   private readonly _newest: NewestSeqs = new Map()
   /** Like `_newest`, but also with the seqs that subscriptions have passed over, for which no read waits. */

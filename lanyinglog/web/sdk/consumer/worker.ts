@@ -107,7 +107,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
   /** When the next heartbeat is due. Infinite if the leader wants none. */
   private _pingAt = Infinity
   private _conn: NodeConnection | null = null
-  /** Closes the newest connection if it is no longer wanted, also before the leader has let the worker in. */
+  /** Closes the newest connection if it is no longer wanted, even before the leader has let the worker in. */
   private _closeIfUnwanted = () => {}
   private _request!: number
   /** The queue that joins transactions. It exists if the newest connection is fit for that. */
@@ -357,7 +357,7 @@ export class Jobs implements AsyncIterableIterator<Job> {
     this._notifyProgress()
   }
 
-  /** Flushes, releases all other jobs, also running ones, and leaves the group. Those do not count as failed. */
+  /** Flushes, releases all other jobs, even running ones, and leaves the group. Those do not count as failed. */
   leave(): Promise<void> {
     return this._leave(() => true)
   }

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 44ff683eca684589 */
+/* lanyinglog, Apache-2.0, sources 9f0bfd2e64039ed7 */
 /**
  * The lanyinglog client for browsers, Node.js and apps. Its names and guarantees are those of the Python client
  * (docs/javascript-client.md). All times are in seconds.

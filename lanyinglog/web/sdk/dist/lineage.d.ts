@@ -24,7 +24,7 @@ export declare function joinPlaces(places: Map<string, string>): string;
 export declare class SeenSeqs {
     /** The newest eras of the log that a server has named. */
     lineage: Lineage;
-    /** For `main`: whether a job of a further log has arrived since the leader was last asked for the newest seq. */
+    /** For `main`: whether a job of an additional log has arrived since the leader was last asked for the newest seq. */
     _hasForeignJob: boolean;
     private readonly _newest;
     /** Like `_newest`, but also with the seqs that subscriptions have passed over, for which no read waits. */

@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 44ff683eca684589 */
+/* lanyinglog, Apache-2.0, sources 9f0bfd2e64039ed7 */
 "use client";
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;

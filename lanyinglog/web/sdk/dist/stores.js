@@ -1,4 +1,4 @@
-/* lanyinglog, Apache-2.0, sources 44ff683eca684589 */
+/* lanyinglog, Apache-2.0, sources 9f0bfd2e64039ed7 */
 
 var __defProp = Object.defineProperty;
 var __defProps = Object.defineProperties;
@@ -1172,7 +1172,7 @@ var Timeline = class {
     this._trim();
     return dropped;
   }
-  /** Drops the line of the message `target`, also if it arrives later. Returns its key if it was here. */
+  /** Drops the line of the message `target`, even if it arrives later. Returns its key if it was here. */
   delete(target) {
     this._deleted.add(idOf(target));
     limit(this._deleted);

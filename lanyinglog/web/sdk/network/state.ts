@@ -18,7 +18,7 @@ export class StateReporter {
   _refusal: NodeFailure | undefined
   /** The error of the token function, while that keeps failing. */
   _tokenFailure: NodeFailure | undefined
-  /** Called at each update, also if the state keeps its name. */
+  /** Called at each update, even if the state keeps its name. */
   _onAttempts: ((failure?: NodeFailure) => void) | undefined
   private readonly _listeners = new Set<StateListener>()
   /** Whether the client has had a connection since it was last idle. */

@@ -49,7 +49,7 @@ export interface Ack {
 }
 
 /**
- * One call and its deadline. A list has several segments. They expire together, also when one fails, so that the stored
+ * One call and its deadline. A list has several segments. They expire together, even when one fails, so that the stored
  * messages have no hole.
  */
 export interface Call {

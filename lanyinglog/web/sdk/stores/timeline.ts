@@ -98,7 +98,7 @@ export class Timeline {
     return dropped
   }
 
-  /** Drops the line of the message `target`, also if it arrives later. Returns its key if it was here. */
+  /** Drops the line of the message `target`, even if it arrives later. Returns its key if it was here. */
   delete(target: Target): string | undefined {
     this._deleted.add(idOf(target))
     limit(this._deleted)

@@ -36,7 +36,7 @@ const TIMER_MS_MAX = 2 ** 31 - 1
 const GROWTH_MAX = 4
 /** The most keys in a shared request. With more in flight, the node answers one request while the client reads another. */
 const MERGED_MAX = 128
-/** How long a read after a job of a further log waits for the leader of `main`. */
+/** How long a read after a job of an additional log waits for the leader of `main`. */
 const LEADER_S_MAX = 1
 
 /** A read of rows: a get if it has `keys`, and otherwise a scan. */
@@ -169,7 +169,7 @@ export class RowReader {
   }
 
   /**
-   * Makes later reads include the newest seq of `main`, about which the seq of a further log's job says nothing. Without
+   * Makes later reads include the newest seq of `main`, about which the seq of an additional log's job says nothing. Without
    * a leader of `main`, reads go on, because that log does.
    */
   private _catchUpWithJobs(readTimeout: number): void {

@@ -177,7 +177,7 @@ export class Table {
 
   /**
    * Returns the rows of those `keys` that have one, all as of one seq. Beyond 1,000 keys or 256 KiB it works as `scan`
-   * does, and has the same errors. Concurrent calls share requests, also with `get`.
+   * does, and has the same errors. Concurrent calls share requests, even with `get`.
    */
   async getMany(keys: Iterable<string>, options: ReadOptions = {}): Promise<Map<string, Row>> {
     const wanted = Array.from(new Set(checkList("keys", keys)), (key) => checkKey(key)).sort(compareKeys)

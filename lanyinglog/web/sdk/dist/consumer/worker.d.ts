@@ -67,7 +67,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
     /** When the next heartbeat is due. Infinite if the leader wants none. */
     private _pingAt;
     private _conn;
-    /** Closes the newest connection if it is no longer wanted, also before the leader has let the worker in. */
+    /** Closes the newest connection if it is no longer wanted, even before the leader has let the worker in. */
     private _closeIfUnwanted;
     private _request;
     /** The queue that joins transactions. It exists if the newest connection is fit for that. */
@@ -123,7 +123,7 @@ export declare class Jobs implements AsyncIterableIterator<Job> {
      * Running jobs go on: call `leave` after them.
      */
     stop(): void;
-    /** Flushes, releases all other jobs, also running ones, and leaves the group. Those do not count as failed. */
+    /** Flushes, releases all other jobs, even running ones, and leaves the group. Those do not count as failed. */
     leave(): Promise<void>;
     private _leave;
     /** Ends the worker at once. Its messages are redelivered after a timeout. */

@@ -36,7 +36,7 @@ export declare class Timeline {
     prepend(page: HistoryPage): boolean;
     /** Applies new lines and deletions. Returns the keys of the lines that it has dropped. */
     append(messages: Message[]): string[];
-    /** Drops the line of the message `target`, also if it arrives later. Returns its key if it was here. */
+    /** Drops the line of the message `target`, even if it arrives later. Returns its key if it was here. */
     delete(target: Target): string | undefined;
     countUnread(user: string, mark: bigint): number;
     /** Whether older lines could raise `countUnread`. */

@@ -51,7 +51,7 @@ export declare class RowReader {
     /** Calls `ask` with one connection after another, until it has a result or a permanent error. */
     read<T>(timeout: number, ask: Ask<T>, wanted?: () => boolean): Promise<T>;
     /**
-     * Makes later reads include the newest seq of `main`, about which the seq of a further log's job says nothing. Without
+     * Makes later reads include the newest seq of `main`, about which the seq of an additional log's job says nothing. Without
      * a leader of `main`, reads go on, because that log does.
      */
     private _catchUpWithJobs;

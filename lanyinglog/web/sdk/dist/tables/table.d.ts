@@ -66,7 +66,7 @@ export declare class Table {
     get(key: string, options?: ReadOptions): Promise<Row | null>;
     /**
      * Returns the rows of those `keys` that have one, all as of one seq. Beyond 1,000 keys or 256 KiB it works as `scan`
-     * does, and has the same errors. Concurrent calls share requests, also with `get`.
+     * does, and has the same errors. Concurrent calls share requests, even with `get`.
      */
     getMany(keys: Iterable<string>, options?: ReadOptions): Promise<Map<string, Row>>;
     /** Returns up to `limit` rows whose keys begin with `prefix`. Unless its `after` is null, pass that to continue. */

@@ -7,7 +7,7 @@ import java.util.concurrent.Executor;
 import okio.ByteString;
 import org.jetbrains.annotations.Nullable;
 
-/** Keeps the token. All requests share one call of the application's source, also when many are refused at once. */
+/** Keeps the token. All requests share one call of the application's source, even when many are refused at once. */
 final class Tokens {
     /** A source that takes longer is called again. */
     static final long FETCH_MS_MAX = 30_000;

@@ -112,7 +112,7 @@ final class Transport {
         }
     }
 
-    /** A read that includes what the application has been given, also at another server. */
+    /** A read that includes what the application has been given, even at another server. */
     JsonObject getWithGiven(String target, long deadlineMs) {
         Operation operation = new Operation("GET", target, deadlineMs);
         StringJoiner positions = new StringJoiner(",");
