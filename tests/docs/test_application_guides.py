@@ -369,6 +369,7 @@ def test_mosquittos_clients_logins_and_bridge_work(guide: Guide) -> None:
     Path("passwd").write_text(f"lamp:{PBKDF2}\n")
     guide.run("login import", {"/etc/mosquitto/passwd": "passwd"})
     assert len(guide.shell("lanyinglog login list").rows) == 3
+    guide.run("log set --topics")
     guide.run("log create tele")
     guide.shell(
         f"mosquitto_pub -p {guide.moved(7820)} -u plug-7 -P '{login['password']}' -q 1 -t tele/plug-7/STATE -m on"
