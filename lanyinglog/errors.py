@@ -100,7 +100,7 @@ class BadToken(BadRequest):
     """The client's token is missing, invalid, expired or revoked."""
 
     code = "bad_token"
-    advice = "get a new token from its issuer; lanyinglog token signs them"
+    advice = "get a new access token from its issuer, or sign one with lanyinglog token"
 
 
 class Forbidden(BadRequest):
@@ -121,7 +121,7 @@ class BadTopic(BadRequest):
     """A topic or filter breaks the rules for names."""
 
     code = "bad_topic"
-    advice = "dot-separated tokens, no spaces or control characters, at most 255 bytes"
+    advice = "dot-separated words, no spaces or control characters, at most 255 bytes"
 
 
 class UnknownLog(BadRequest):
@@ -182,7 +182,7 @@ class KeyReused(BadRequest):
     code = "key_reused"
     advice = (
         "a retry is already stored, so do not send it again; if attempts may differ, pass identified_by with each,"
-        " even the first; only a new operation gets a new key"
+        " even the first; use a new idempotency key only for a new operation"
     )
 
     @property

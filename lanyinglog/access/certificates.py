@@ -54,13 +54,13 @@ def check_rule(name: str, values: Mapping[str, Any]) -> None:
     if name == RULE:
         raise BadRequest("a rule is named after the common name in a certificate, such as cert:till")
     if values.get("public", MARK) != MARK or "life_s" in values:
-        raise BadRequest(f"{name} is a rule, not a key: it signs no tokens, and has no public key or lifetime")
+        raise BadRequest(f"{name} is a rule, not a signing key: it signs no tokens, and has no public key or lifetime")
     if values.get("backend") is not None:
         raise BadRequest(f"{name} is a rule: certificates are always backends, and anonymous clients never are")
     if values.get("push"):
-        raise BadRequest(f"{name} is a rule, which has no users with devices or an inbox: give --push to a key")
+        raise BadRequest(f"{name} is a rule, which has no users with devices or an inbox: give --push to a signing key")
     if values.get("campaigns"):
-        raise BadRequest(f"{name} is a rule, and the console needs a token: give --campaigns to a key")
+        raise BadRequest(f"{name} is a rule, and the console needs a token: give --campaigns to a signing key")
 
 
 def check_full(name: str, known: Key | None, changes: Mapping[str, Any]) -> None:

@@ -111,7 +111,7 @@ class Issuers:
     def _publics(self, key: Key, kid: str) -> list[str]:
         if publics := [signer.public for signer in self.signers(key) if signer.kid == kid or not (signer.kid and kid)]:
             return publics
-        unknown = f"the identity provider has no key with the token's kid {kid!r:.99}"
+        unknown = f"the identity provider has no public key with the token's kid {kid!r:.99}"
         if not key.jwks_url:
             raise BadToken(f"{unknown}: load its current JWKS with key set --jwks")
         if self._is_drill:
@@ -121,7 +121,7 @@ class Issuers:
             source.wanted.add(kid)
             self._asked.set()
             if kid not in source.missing:
-                raise Busy("the identity provider's keys are being fetched: try again")
+                raise Busy("the identity provider's public keys are being fetched: try again")
         raise BadToken(unknown + (", and its JWKS can't be fetched now" if source.problem else ""))
 
     def problem(self, key: Key) -> str | None:

@@ -51,7 +51,7 @@ def why_not_in_room(rights: Sequence[RoomRight], roles: Mapping[str, str], asked
         return f"{_NO_MEMBER} of the room {room!r}"
     needed = dict.fromkeys(roles_by_token[token])
     if None in needed or roles[token] in needed:
-        return "the key allows it, but the token's own claims do not"
+        return "the signing key allows it, but the token's own claims do not"
     alternatives = " or ".join(str(role) for role in needed)
     return f"the user lacks the role {alternatives} in the room {room!r}"
 
@@ -99,5 +99,7 @@ def refused_list(prefix: str, roles: Mapping[str, str]) -> str | None:
     if kind == "user":
         return f"may not list the rooms of {name!r}, who is another user"
     if topic_token(name) in roles:
-        return f"may not list the members of {name!r}: that requires a key with --presence for the room's topics"
+        return (
+            f"may not list the members of {name!r}: that requires a signing key with --presence for the room's topics"
+        )
     return f"may not list the members of {name!r}: {_NO_MEMBER} of that room"

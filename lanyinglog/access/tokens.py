@@ -222,7 +222,7 @@ def _listed(name: str, claim: object) -> list[str]:
     if not isinstance(claim, list) or not all(isinstance(item, str) for item in claim):
         raise BadToken(
             f"{name} in a token must be a list of filters, and not null or a single filter: give [] for nothing, or"
-            " omit the claim for all that the key allows"
+            " omit the claim for all that the signing key allows"
         )
     return claim
 

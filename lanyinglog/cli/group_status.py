@@ -17,7 +17,7 @@ _WORKER_COLUMNS = ("worker", "address", "held", "oldest")
 
 of_group = stacked(
     click.argument("name", metavar="GROUP"),
-    log_option("The log of GROUP, if several have one of that name."),
+    log_option("The log of GROUP, if several logs have a group of that name."),
     with_client(),
 )
 

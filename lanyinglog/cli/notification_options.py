@@ -64,10 +64,14 @@ _OPTIONS = (
     pairs_option("--action", "actions", metavar="ID=TITLE", help="A button."),
     pairs_option("--action-url", "action_urls", metavar="ID=URL", help="The page that a button opens."),
     click.option("--silent", is_flag=True, help="Show nothing: only give --data to the app, in the background."),
-    click.option("--overrides", metavar="JSON", callback=parse_json, help="By provider, JSON to merge into requests."),
-    click.option("--provider", "providers", multiple=True, metavar="NAME", help="Only its devices. Can be repeated."),
+    click.option(
+        "--overrides", metavar="JSON", callback=parse_json, help="JSON to merge into each provider's requests."
+    ),
+    click.option(
+        "--provider", "providers", multiple=True, metavar="NAME", help="Only devices of this provider. Can be repeated."
+    ),
     click.option("--category", metavar="NAME", help="Apply this category's consent, quiet hours and cap."),
-    click.option("--collapse", metavar="KEY", help="Replace an earlier notification with this key."),
+    click.option("--collapse", metavar="KEY", help="Replace an earlier notification that has this collapse key."),
 )
 
 

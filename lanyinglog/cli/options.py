@@ -301,7 +301,7 @@ def cluster_options(directory_help: str) -> Decorator[Any]:
         default=str(CLIENT_LISTEN),
         show_default=True,
         metavar="HOST:PORT[,...]",
-        help="Client addresses of the cluster. One is enough; more help when nodes are down.",
+        help="Client addresses of the cluster. One is enough, but others help when a node is down.",
     )
     return stacked(server, directory_option(required=False, help=directory_help), decorate)
 

@@ -11,9 +11,16 @@ from lanyinglog.errors import ConfigError
 from lanyinglog.format.groups import BOUNDS, parse_backoff
 
 retry_options = stacked(
-    click.option("--ack-timeout", type=Seconds(), metavar="DURATION", help="When an unacknowledged delivery fails."),
     click.option(
-        "--max-deliver", type=Count(*BOUNDS["max_deliver"]), help="Failures before a dead letter; 0: no limit."
+        "--ack-timeout",
+        type=Seconds(),
+        metavar="DURATION",
+        help="How long a job may stay unacknowledged before it fails.",
+    ),
+    click.option(
+        "--max-deliver",
+        type=Count(*BOUNDS["max_deliver"]),
+        help="Failures after which a job becomes a dead letter; 0: no limit.",
     ),
     click.option("--backoff", metavar="DURATION,...", help="Delays before retries, such as 1s,30s,10m; or default."),
 )

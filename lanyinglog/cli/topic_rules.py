@@ -40,7 +40,7 @@ def confirm_rule(parts: Sequence[Client], change: Mapping[str, Any]) -> None:
                 continue
             question = f"Permanently hide the messages of {topics} that are older than {spelt_age(age_s)}"
         except LanyingError:  # the permission to set a rule does not include that to read its topics
-            question = f"Permanently hide any messages of {topics} that are beyond their new age"
+            question = f"Permanently hide any messages of {topics} that are older than their new age limit"
         output.confirm(f"{question}? Topics with a narrower rule keep theirs.")
         return
 

@@ -105,7 +105,10 @@ async def schedule(
             raise KeyReused(
                 "a delayed message with this idempotency key is already stored, but was cancelled or has ended long ago"
             )
-        warn("nothing is scheduled, because this delayed message was published already: give a new one a new key")
+        warn(
+            "nothing is scheduled, because this delayed message was published already:"
+            " give a new message a new idempotency key"
+        )
     return in_log(Later, servers.log)(acked.delayed_id or id, acked.timestamp)
 
 

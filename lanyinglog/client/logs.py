@@ -320,4 +320,4 @@ class LogServers(Servers):
         if conn.welcome.log_id == self._id:
             return conn
         await conn.aclose()
-        raise ConnectionLost(f"{address} serves another log of the name {self.log}: it was removed and created again")
+        raise ConnectionLost(f"{address} serves a different log named {self.log}: it was removed and created again")

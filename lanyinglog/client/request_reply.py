@@ -51,8 +51,8 @@ def reply_address(request: HasHeaders, headers: Headers | None, allow: str | Non
         allow = request._allow_replies if isinstance(request, Job) else REPLIES
     if not matcher((REPLIES, check_filter(allow)))(check_published(topic)):
         raise BadRequest(
-            f"the request wants its reply on {topic!r}, which does not match {allow!r}: a responder names further"
-            " topics with allow, and under lanyinglog work with --allow-replies"
+            f"the request wants its reply on {topic!r}, which does not match {allow!r}: to permit other topics,"
+            " pass allow, or give --allow-replies to lanyinglog work"
         )
     correlation = request.headers.get(CORRELATION_DATA)
     return topic, headers if correlation is None else {**(headers or {}), CORRELATION_DATA: correlation}

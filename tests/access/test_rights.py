@@ -264,5 +264,5 @@ def test_members_see_each_other_only_if_their_key_writes_in_rooms_or_says_so(mor
 
 def test_the_refusal_of_a_list_of_members_names_the_option():
     anna = rights("anna", Key("public", subscribe=("room.{room}",), rooms=True))
-    with pytest.raises(Forbidden, match="members of '7b': that requires a key with --presence"):
+    with pytest.raises(Forbidden, match="members of '7b': that requires a signing key with --presence"):
         replace(anna, rooms=ListedRooms({"7b": ""})).readable_keys(ROOMS_TABLE, room_prefix("7b").encode())

@@ -100,7 +100,7 @@ ALLOWED = "; allowed: user.anna.>, news"
         ),
         (("web", "group", "billing", "--user", "anna"), 1, "may not work in group 'billing'; allowed: nothing"),
         (("web", "watch", "--user", "anna"), 0, "'anna' may watch"),
-        (("web", "admin", "--user", "anna"), 1, "requires a key with --admin"),
+        (("web", "admin", "--user", "anna"), 1, "requires a signing key with --admin"),
         (("anyone", "publish", "news"), 1, "an anonymous client may not publish to 'news'; allowed: nothing"),
         (("cert:till", "publish", "orders.eu"), 0, "allowed: orders.>"),
         (("cert:app", "publish", "orders.eu"), 2, "For any other, 'app' may not publish to 'orders.eu'"),

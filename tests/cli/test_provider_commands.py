@@ -56,7 +56,7 @@ def run(tmp_path, monkeypatch):
 
 def test_a_vapid_key_is_made_once_kept_private_and_changed_only_on_request(run, tmp_path):
     [added] = run("add", "webpush")
-    assert "the key was not compared with the cluster's" in run.warnings[0]
+    assert "the VAPID key was not compared with the cluster's" in run.warnings[0]
     assert "has the default contact" in run.warnings[1]
     assert stat.S_IMODE((tmp_path / "providers.json").stat().st_mode) == 0o600
     assert run("add", "webpush", "--contact", "ops@shop.example") == [added | {"contact": "mailto:ops@shop.example"}]
@@ -66,7 +66,7 @@ def test_a_vapid_key_is_made_once_kept_private_and_changed_only_on_request(run, 
     assert read_providers(tmp_path)["webpush"].settings["key"] not in json.dumps(listed)
 
     (key := tmp_path / "vapid.txt").write_text(to_base64(P256.private_numbers().private_value.to_bytes(32)) + "\r\n")
-    assert "would void them all" in str(run("add", "webpush", "--key", key, code=2))
+    assert "would invalidate their subscriptions" in str(run("add", "webpush", "--key", key, code=2))
     assert run("add", "webpush", "--key", key, "--replace")[0]["public_key"] != added["public_key"]
     assert read_providers(tmp_path)["webpush"].replaces == added["public_key"]
 

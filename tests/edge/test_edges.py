@@ -328,7 +328,7 @@ def test_an_edge_with_another_secret_is_refused(site, tmp_path):
     secret.write_text("not the secret of the cluster")
     result = run("edge", f"--server={site.node.client}", f"--secret-file={secret}", "--client-listen=127.0.0.1:0")
     assert result.code == 1
-    assert "has another secret" in result.err
+    assert "secret differs from" in result.err
 
 
 def test_presence_has_the_users_of_all_protocols_and_processes(site):

@@ -97,7 +97,7 @@ async def test_its_token_is_not_read_only_so_it_is_refused_in_a_url():
 
 @pytest.mark.parametrize("rule", ["anyone", "cert:till"])
 def test_a_rule_cannot_have_it(rule):
-    with pytest.raises(lanyinglog.BadRequest, match="give --campaigns to a key"):
+    with pytest.raises(lanyinglog.BadRequest, match="give --campaigns to a signing key"):
         check_rule(rule, {"campaigns": True})
 
 

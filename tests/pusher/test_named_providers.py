@@ -126,9 +126,11 @@ async def test_an_import_can_be_repeated_and_undoes_nothing_that_apps_have_done(
         await push.register("bob", "buyer", "shared", zone="UTC", wait=WAIT_S)
         rows = [row("anna", "shared"), row("bob", "old", zone="Asia/Tokyo")]
         rows += [row(f"user{at}", f"t{at}", zone="Asia/Shanghai", language="zh_cn") for at in range(9)]
-        with pytest.raises(BadRequest, match="device 12: its token is also listed for 'bob'"):
+        with pytest.raises(BadRequest, match="device 12: its device token is also listed for 'bob'"):
             await push.import_devices([*rows, row("carl", "old")])
-        with pytest.raises(BadRequest, match="device 12: its token is also listed with a different value of zone"):
+        with pytest.raises(
+            BadRequest, match="device 12: its device token is also listed with a different value of zone"
+        ):
             await push.import_devices([*rows, row("bob", "old", zone="UTC")])
         assert await push.import_devices([row("user8", "t8"), *rows]) == (10, 1)
         [device] = await push.devices("user8")

@@ -347,7 +347,7 @@ async def test_neither_node_nor_ring_work_more_for_subscribers_of_other_topics(a
 
 
 # ------------------------------------------------------------------------------------------------------------ peers
-@pytest.mark.parametrize(("secret", "why"), [(b"x" * 16, "another secret"), (None, "needs the cluster's secret")])
+@pytest.mark.parametrize(("secret", "why"), [(b"x" * 16, "secret differs from"), (None, "needs the cluster's secret")])
 async def test_a_follower_without_the_secret_gets_no_feed_and_learns_why(autojump_clock, secret, why):
     async with fed_cluster(1) as cluster:
         remote = cluster.start_remote(secret=secret)

@@ -67,7 +67,7 @@ def _with_store(function: Callable[..., Any]) -> Any:
     @wraps(function)
     def callback(*, archive: str, endpoint: str | None, **rest: Any) -> Any:
         if MAIN in rest.get("skip", ()):
-            raise ConfigError("--skip main: every restore needs main, which has the routes and keys")
+            raise ConfigError("--skip main: every restore needs main, which has the routes and signing keys")
         is_bucket = archive.startswith("s3:")
         if not is_bucket and (not archive or "://" in archive or _is_typed("endpoint")):
             raise ConfigError("the archive must be s3://BUCKET/PATH, or a directory without --endpoint")
@@ -80,7 +80,9 @@ def _with_store(function: Callable[..., Any]) -> Any:
             return output.PROBLEM_FOUND
 
     variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
-    endpoint = click.option("--endpoint", envvar=variables, metavar="URL", help="Another S3 service than Amazon's.")
+    endpoint = click.option(
+        "--endpoint", envvar=variables, metavar="URL", help="URL of an S3 service other than Amazon's."
+    )
     return stacked(click.argument("archive"), endpoint)(callback)
 
 
@@ -123,7 +125,7 @@ def archive() -> None:
     "--keep",
     callback=parsed_by(_parse_keep),
     metavar="DURATION",
-    help="Delete what only older moments need.  [keep all]",
+    help="Delete data that is needed only to restore older moments.  [keep all]",
 )
 @click.option(
     "--every", type=Seconds(), default="5s", show_default=True, metavar="DURATION", help="Time between uploads."
@@ -244,7 +246,7 @@ def extract(
 ) -> None:
     """Write a backup of one moment in ARCHIVE to the new directory TARGET, for restore. It needs no cluster.
 
-    Exits with 4, and names the nearest times that work, if the archive does not cover the moment or is damaged.
+    Exits with 4, and reports the nearest times that work, if the archive does not cover the moment or is damaged.
     Without --until, it exits with 2 if one log ends before messages of another, and says how many those are.
     """
     to_ends = until == (_END,)

@@ -66,7 +66,7 @@ def _members(client: Client, name: str) -> Iterator[tuple[str, float | None]]:
 @click.option("--yes", is_flag=True, help="Go on even if the users may have been mistyped.")
 @with_client()
 def add(name: str, replace: bool, yes: bool, client: Client, form: str, **source: Any) -> None:
-    """Add users to AUDIENCE, which this creates if need be. If it is interrupted, run it again."""
+    """Add users to AUDIENCE, and create it if necessary. If the command is interrupted, run it again."""
     if not (users := _listed(form=form, **source).users):
         raise ConfigError("give users, or --file")
     if not yes:

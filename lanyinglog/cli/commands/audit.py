@@ -24,7 +24,7 @@ from lanyinglog.format.per_log import MAIN
 def audit(since: datetime | None, limit: int | None, log: str | None, connect: Connect, form: str) -> None:
     """List who has made which administrative change, oldest first. It needs admin rights.
 
-    The time in the column until lies just before the change. Pass it to archive extract --until.
+    The column "until" has a time just before the change. To go back to that moment, pass it to archive extract --until.
     """
     since_ns = None if since is None else round(since.timestamp() * 1e6) * 1_000
     rows: list[dict[str, Any]] = []

@@ -48,7 +48,7 @@ _PATH = click.Path(path_type=Path, file_okay=False)
 @option(
     "--server",
     metavar="HOST:PORT[,...]",
-    help="Client addresses of the cluster. Alone, a node streams the backup. With --data, give it if the "
+    help="Client addresses of the cluster. Without --data, a node streams the backup. With --data, give it if the "
     "cluster is running.",
 )
 @click.option("--log", metavar="NAME", help="Back up only this log.  [all]")
@@ -71,9 +71,9 @@ def backup(
     """Back up a cluster's logs to the new directory TARGET, and verify every entry of the copy.
 
     With --server alone the backup is streamed over the network, which needs admin rights. With --dir or --data, run the
-    command on the node's machine. The backup contains every message acknowledged before it started, and all
-    its logs end at one moment. Without a leader, it has all entries of its copy, and --dir chooses the most advanced
-    one. Exits with 4 if a log is corrupt.
+    command on the node's machine. The backup contains every message acknowledged before it started, and all its logs
+    end at one moment. If there is no leader, the backup has all entries of the node that it copies, and --dir chooses
+    the most up-to-date node. Exits with 4 if a log is corrupt.
     """
     context = click.get_current_context()
     names_a_node = is_typed(context, "data") or is_typed(context, "node")

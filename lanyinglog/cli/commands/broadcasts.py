@@ -57,15 +57,24 @@ def _is_audience(client: Client, name: str) -> bool:
 @click.argument("audience", metavar="AUDIENCE", required=False)
 @click.argument("title", metavar="[TITLE]", required=False)
 @click.option("--all", "is_to_all", is_flag=True, help="Send to all users. The only argument is then the title.")
-@click.option("--at", metavar="TIME", help="Begin then, such as '2027-01-04 08:00'. It is local unless it has a zone.")
+@click.option("--at", metavar="TIME", help="Start time, such as '2027-01-04 08:00'. Without a zone, it is local time.")
 @click.option("--variant", "titles", multiple=True, metavar="TITLE", help="A title to try. Give 2 to 10.")
 @click.option("--variant-template", "templates", multiple=True, metavar="NAME", help="A template to try, with --arg.")
 @content_options
 @click.option("--ttl", type=Seconds(), metavar="DURATION", help="Wake nobody after this long. [1d; --best-time: 2d]")
 @click.option("--best-time", is_flag=True, help="Wake each user in the hour in which they usually visit.")
-@click.option("--top", metavar="N%", callback=_share, help="Wake only this share, by score or else by recent visits.")
+@click.option(
+    "--top",
+    metavar="N%",
+    callback=_share,
+    help="Wake only the top N% of users, ranked by score or else by recent visits.",
+)
 @click.option("--trial", type=Seconds(), metavar="DURATION", help="How long variants are tried. [1h]")
-@click.option("--once", metavar="NAME", help="Send it once, however often you run this. Other content fails.")
+@click.option(
+    "--once",
+    metavar="NAME",
+    help="Idempotency key: repeating the command sends nothing new, and fails if the content differs.",
+)
 @click.option("--yes", is_flag=True, help="With --all: do not ask about a title that is the name of an audience.")
 @with_client()
 def send(
@@ -199,7 +208,7 @@ def _print_state(info: BroadcastInfo, form: str) -> None:
 @_ID
 @with_client()
 def pause(id: str, client: Client, form: str) -> None:
-    """Release no more users. Those who are already with the senders still get it."""
+    """Pause a broadcast. Users whose notifications are already on their way still get them."""
     _print_state(client.broadcasts.pause(id), form)
 
 

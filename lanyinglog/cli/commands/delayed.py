@@ -39,7 +39,7 @@ def list_delayed(filter_: str | None, limit: int | None, client: Client, form: s
 @click.argument("ids", nargs=-1, required=True, metavar="ID...")
 @with_client()
 def cancel(ids: tuple[str, ...], client: Client, form: str) -> int:
-    """Cancel delayed messages. Exits with 1 if one was published first, or is unknown."""
+    """Cancel delayed messages. Exits with 1 if one is already published, or is unknown."""
     code = output.OK
     for id in [check_delayed_id(given) for given in ids]:
         row = client.ask("delayed_cancel", id=id)

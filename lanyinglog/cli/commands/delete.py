@@ -21,9 +21,9 @@ from lanyinglog.format.deletions import DELETIONS_MAX, deletion
 def delete(topic: str, seqs: tuple[int, ...], yes: bool, client: Client, form: str) -> None:
     """Delete the messages SEQ of TOPIC, with their dead letters and retained MQTT messages.
 
-    Nobody can read them afterwards. If one of them has another topic, none is deleted. A message that is already gone
-    is no error. The nodes erase the messages from their files within about a day, or at once after log compact. The
-    command says when.
+    Nobody can read them afterwards. If any SEQ belongs to another topic, nothing is deleted. It is not an error if a
+    message is already gone. The nodes erase the messages from their files within about a day, or at once after log
+    compact. The command says when.
     """
     distinct = sorted(set(seqs))
     if len(distinct) > DELETIONS_MAX:

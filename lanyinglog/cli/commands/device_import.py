@@ -54,15 +54,20 @@ class _ImportProgress:
     "providers",
     multiple=True,
     metavar="[CELL=]NAME",
-    help="The provider of rows that name none; or of those that name CELL, as in ios=apns.",
+    help="The provider for rows without one, or for rows whose provider is CELL, as in ios=apns.",
 )
 @click.option("--column", metavar="TITLE", help="The column that has the users.")
-@click.option("--token-column", metavar="TITLE", help="The column that has the tokens.")
-@click.option("--keep-first", is_flag=True, help="If a user's rows for one token differ, the first decides.")
-@click.option("--active", multiple=True, metavar="TITLE=VALUE", help="Import only rows with this value. * is any.")
+@click.option("--token-column", metavar="TITLE", help="The column that has the device tokens.")
+@click.option("--keep-first", is_flag=True, help="If a user's rows for one device token differ, use the first row.")
+@click.option(
+    "--active",
+    multiple=True,
+    metavar="TITLE=VALUE",
+    help="Import only rows with VALUE in the column TITLE. * matches any value.",
+)
 @click.option("--encoding", metavar="NAME", help="The encoding of FILE, such as gbk.  [UTF-8 or UTF-16]")
-@click.option("--skip-invalid", is_flag=True, help="Leave out invalid rows, and tokens whose rows disagree.")
-@click.option("--overwrite", is_flag=True, help="Also import known devices, which takes them from their users.")
+@click.option("--skip-invalid", is_flag=True, help="Leave out invalid rows, and device tokens whose rows disagree.")
+@click.option("--overwrite", is_flag=True, help="Also import registered devices, taking them from their current users.")
 @with_client()
 def import_devices(
     file: io.BufferedReader,
@@ -117,7 +122,7 @@ def _renamed(options: Sequence[str], kinds: Mapping[str, str]) -> dict[str, str]
     for one that no pusher has.
     """
     if not kinds:
-        error = ConfigError("no pusher has a provider, so the tokens can't be checked")
+        error = ConfigError("no pusher has a provider, so the device tokens can't be checked")
         error.advice = "run lanyinglog provider add, and keep a pusher running"
         raise error
     renamed: dict[str, str] = {}

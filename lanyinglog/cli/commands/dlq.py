@@ -88,10 +88,10 @@ def _with_filter(function: Callable[..., None]) -> Callable[..., None]:
 
 _selectors = stacked(
     click.option("--seq", "seqs", type=Count(1), multiple=True, help="Only the dead letter with this seq. Repeatable."),
-    _condition("--reason", "TEXT", help="Only those whose reason contains TEXT."),
-    _condition("--pattern", "TEXT", help="Only those that dlq reasons counts under this pattern."),
-    _condition("--topic", "FILTER", help="Only those whose original topic matches FILTER."),
-    _condition("--key", "KEY", help="Only those with this key."),
+    _condition("--reason", "TEXT", help="Only dead letters whose reason contains TEXT."),
+    _condition("--pattern", "TEXT", help="Only dead letters that dlq reasons counts under this pattern."),
+    _condition("--topic", "FILTER", help="Only dead letters whose original topic matches FILTER."),
+    _condition("--key", "KEY", help="Only dead letters with this message key."),
     _condition("--since", "TIME", _time_ns, help="Only those that became dead letters from TIME on, such as -2h."),
     _condition("--until", "TIME", _time_ns, help="Only those that became dead letters before TIME."),
     _with_filter,
@@ -133,7 +133,7 @@ def reasons(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client
 @_selectors
 @click.option("--after", type=Count(0), default=0, metavar="SEQ", help="Begin after the dead letter with this seq.")
 @click.option("--limit", type=Count(1, sys.maxsize), metavar="N", help="List only the first N.")
-@click.option("--full", is_flag=True, help="Show each with its whole payload, key, original time and stack trace.")
+@click.option("--full", is_flag=True, help="Show the whole payload, message key, original time and stack trace.")
 @of_group
 def list_letters(
     name: str,
@@ -256,7 +256,7 @@ def redrive(name: str, wanted: LetterFilter, seqs: Sequence[int], client: Client
 @click.option("--yes", is_flag=True, help="Do not ask before dropping all dead letters.")
 @of_group
 def drop(name: str, wanted: LetterFilter, seqs: Sequence[int], yes: bool, client: Client, form: str) -> None:
-    """Discard pending dead letters of GROUP: those that the options select, or after a question all.
+    """Discard the pending dead letters of GROUP that the options select, or all of them after confirmation.
 
     They stay readable in their topic until retention removes them.
     """

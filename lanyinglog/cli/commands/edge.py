@@ -21,7 +21,7 @@ from lanyinglog.edge.settings import load_edge_config
 @click.option("--server", "servers", metavar="H:P,...", help="Client addresses of some or all nodes.")
 @click.option("--secret-file", metavar="FILE", help="File with the cluster's shared secret.")
 @click.option("--id", "name", metavar="ID", help="Edge name, from a-z, 0-9 and -.  [host name and port]")
-@click.option("--processes", metavar="N", help="Processes that share the ports, at best one per core.  [1]")
+@click.option("--processes", metavar="N", help="Processes that share the ports, ideally one per core.  [1]")
 @click.option("--client-listen", metavar="H:P", help="Listen address for clients, or off.  [127.0.0.1:7420]")
 @public_port_options
 @click.option("--tls-cert", metavar="FILE", help="Edge certificate. Enables TLS to the nodes and on the client port.")

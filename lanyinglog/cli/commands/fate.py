@@ -30,14 +30,14 @@ _OPEN_STATES = (JobState.WAITING, JobState.RUNNING, JobState.RETRYING)
 @click.command(cls=Command)
 @click.argument("seq", type=Count(1), required=False)
 @click.option("--topic", metavar="FILTER", help="In place of SEQ: the newest messages of this topic or filter.")
-@click.option("--key", metavar="KEY", help="With --topic: only messages with this key.")
+@click.option("--key", metavar="KEY", help="With --topic: only messages with this message key.")
 @click.option(
     "--limit",
     type=Count(1, FATES_LIMIT_MAX),
     default=FATES_LIMIT,
     metavar="N",
     show_default=True,
-    help="With --topic: the most messages.",
+    help="With --topic: show at most N messages.",
 )
 @log_option("The log or part of SEQ, if the cluster has several.")
 @with_client()
@@ -77,9 +77,14 @@ def _other_searches(topic: str, key: str | None) -> str:
 @click.argument("name", metavar="GROUP")
 @click.option("--after", type=Count(0), default=0, metavar="SEQ", help="Begin after this seq.")
 @click.option(
-    "--limit", type=Count(1, JOBS_LIMIT_MAX), default=JOBS_LIMIT, metavar="N", show_default=True, help="The most jobs."
+    "--limit",
+    type=Count(1, JOBS_LIMIT_MAX),
+    default=JOBS_LIMIT,
+    metavar="N",
+    show_default=True,
+    help="List at most N jobs.",
 )
-@log_option("The log of GROUP, if several have one of that name.")
+@log_option("The log of GROUP, if several logs have a group of that name.")
 @with_client()
 def list_jobs(name: str, after: int, limit: int, client: Client, form: str) -> None:
     """List the running and retrying jobs of GROUP, by seq."""

@@ -73,8 +73,9 @@ def set_options(
 ) -> None:
     """Change the options of GROUP. It keeps its progress and its workers.
 
-    New filters apply to all messages that the group has not read or finished yet. If they no longer match some of its
-    unfinished jobs, it asks first, and those count as missed. The last delay of --backoff repeats.
+    New filters apply to all messages that the group has not read or finished yet. If some unfinished jobs do not match
+    the new filters, the command asks for confirmation, and those jobs count as missed. The last delay of --backoff
+    repeats.
     """
     if not filters and (ack_timeout, max_deliver, backoff, hold) == (None, None, None, None):
         raise ConfigError("nothing to change: give --filter, --ack-timeout, --max-deliver, --backoff or --hold")
@@ -110,8 +111,9 @@ def _confirm_filters(client: Client, name: str, filters: Sequence[str]) -> None:
 def seek(name: str, to: str, yes: bool, client: Client, form: str) -> None:
     """Move GROUP back to process messages again, or forward to skip them.
 
-    All messages from the position on are delivered. If the seek would skip unfinished jobs, it asks first, and those
-    count as missed. A seek back skips none. Jobs in progress are lost to their workers. Dead letters stay.
+    All messages from the position on are delivered. If that would skip unfinished jobs, the command asks for
+    confirmation, and the skipped jobs count as missed. Moving back skips no jobs. Workers lose the jobs that they have
+    in progress. Dead letters stay.
     """
     time_ns = parse_time(to, now_ns=time.time_ns(), is_local=True)  # the node would take it for UTC
     position = to if time_ns is None else f"{time_ns}ns"
@@ -186,10 +188,10 @@ def reject(name: str, seq: int, client: Client, form: str) -> None:
 @group.command(name="clear-missed", cls=Command)
 @click.argument("name", metavar="GROUP", required=False)
 @click.option("--all", "every", is_flag=True, help="Every group that has missed messages.")
-@log_option("The log of GROUP, if several have one of that name.")
+@log_option("The log of GROUP, if several logs have a group of that name.")
 @with_client()
 def clear_missed(name: str | None, every: bool, client: Client, form: str) -> None:
-    """End the alarm about messages that retention took from GROUP. A further loss raises it again."""
+    """Clear the alarm about messages that GROUP has missed. Another loss raises the alarm again."""
     if every == (name is not None):
         raise ConfigError("give either GROUP or --all")
     if every:

@@ -20,13 +20,13 @@ _PATIENCE = 30.0, "Give up after this long without an answer."
 @click.option(
     "--limit", type=Count(1, PAGE_MESSAGES_MAX), default=PAGE_MESSAGES, metavar="N", help="Print this many messages."
 )
-@click.option("--before", metavar="SEQ", help="End before this seq or position, and not with the newest message.")
+@click.option("--before", metavar="SEQ", help="Print only messages before this seq or position.")
 @_ONE_LOG
 @with_client(*_PATIENCE, "raw")
 def history(filters: tuple[str, ...], limit: int, before: str | None, client: Client, form: str) -> None:
     """Print the last messages of the topics that match a FILTER, the oldest first.
 
-    To go further back, give the seq of the first one as --before.
+    To go further back, give the seq of the first message as --before.
     """
     page = client.history(filters, limit=limit, before=before)
     messages = page.messages
@@ -59,7 +59,7 @@ def history(filters: tuple[str, ...], limit: int, before: str | None, client: Cl
 def count(filters: tuple[str, ...], after: tuple[int, ...], limit: int | None, client: Client, form: str) -> None:
     """Count the messages of each FILTER after a seq, such as those that a user has not read.
 
-    Without --limit each count is exact, and the command fails from 100,000 messages on.
+    Without --limit each count is exact, but the command fails if a count reaches 100,000.
     """
     if len(after) not in (0, 1, len(filters)):
         raise ConfigError(f"give --after once, or once for each of the {len(filters)} filters")
@@ -73,4 +73,4 @@ def count(filters: tuple[str, ...], after: tuple[int, ...], limit: int | None, c
     ]
     output.print_rows(rows, ("filter", "after", "count"), form=form)
     if limit in counts.values() and output.is_table(form):
-        output.note(f"counting stopped at {limit}: raise --limit to count further")
+        output.note(f"counting stopped at {limit}: raise --limit to count more")

@@ -147,7 +147,7 @@ def issue(name: str, directory: Path, hosts: tuple[str, ...], metrics_only: bool
         raise ConfigError(f"--metrics-only takes no --host, and a NAME of up to {64 - len(METRICS_ONLY)} characters")
     authority, file = CertificateAuthority.load(directory), directory / f"{name}.pem"
     if file.exists() or file.with_suffix(".key").exists():
-        raise ConfigError(f"{file} or its key exists: extend it with cert renew, or choose another name")
+        raise ConfigError(f"{file} or its private key exists: extend it with cert renew, or choose another name")
     row = _row(file, authority.issue(file, common_name, list(map(parse_host, hosts))).not_valid_after_utc)
     summary = (
         f"wrote {file} and {file.with_suffix('.key')}, valid until {row['ends']}; use them with {directory}/ca.pem"
@@ -163,9 +163,9 @@ def issue(name: str, directory: Path, hosts: tuple[str, ...], metrics_only: bool
 @_DIRECTORY
 @format_option()
 def renew(directory: Path, form: str) -> None:
-    """Extend all certificates in --dir. Their keys stay, so only the .pem files have to be copied.
+    """Extend all certificates in --dir. Their private keys stay, so only the .pem files have to be copied.
 
-    If ca.pem has several CAs, their certificates all move to the one of ca.key. See docs/tls.md.
+    If ca.pem has several CAs, the CA whose private key is ca.key reissues their certificates. See docs/tls.md.
     """
     from lanyinglog.cli.certificates import CA_FILE, CertificateAuthority
 

@@ -22,7 +22,7 @@ def revoke(name: str, user: str | None, keep_devices: bool, yes: bool, client: C
     """Revoke the tokens signed with KEY so far, and remove its logins. Tokens signed later are valid.
 
     If KEY has --push, --user also removes all the user's devices, and lists them. Each app registers its device again
-    when it starts. Those that a backend has added must be added again.
+    when it starts. Devices that a backend has added must be added again.
 
     With a rule such as cert:NAME as KEY, this takes away all its permissions.
     """
@@ -47,4 +47,6 @@ def _print_devices(devices: list[dict[str, Any]]) -> None:
     output.echo("removed these devices:")
     rows = [device | {name: output.local_second(device[name]) for name in ("registered", "seen")} for device in devices]
     output.print_table(rows, ("id", "provider", "registered", "seen"))
-    output.note("apps register theirs again when they start; add again those that a backend has added")
+    output.note(
+        "apps register their devices again when they start; devices that a backend has added must be added again"
+    )

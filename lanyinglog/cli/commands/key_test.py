@@ -91,7 +91,9 @@ _PHRASES = {
 @click.argument("name", metavar="KEY")
 @click.argument("does", type=click.Choice(list(_CHECKS)))
 @click.argument("what", metavar="[TOPIC]", default="")
-@click.option("--user", metavar="NAME", help="User named in the token. Required for a key, not allowed for a rule.")
+@click.option(
+    "--user", metavar="NAME", help="User named in the token. Required for a signing key, not allowed for a rule."
+)
 @with_connect()
 def may(name: str, does: str, what: str, user: str | None, connect: Connect, form: str) -> int:
     """Check whether KEY permits an action. Exits with 0 if it does, 1 if not, and 2 if it can't tell.

@@ -25,7 +25,7 @@ _SHARED_FATES = {
     SharedRows.DISOWN: "stay, and then belong to nobody",
     SharedRows.DELETE: "are deleted too",
 }
-_USER = click.option("--user", metavar="NAME", help="A user of KEY. The rule anyone has none.")
+_USER = click.option("--user", metavar="NAME", help="A user of KEY. Omit it for the rule named anyone.")
 
 
 def _owner(key: str, user: str | None) -> str:
@@ -90,15 +90,13 @@ def _note_kept(count: int, noun: str, *, is_disowned: bool) -> None:
     type=click.Choice([choice.value for choice in SharedRows]),
     help="For rows and groups that no {sub} permission covers: disown keeps them without the user's name.  [disown]",
 )
-@click.option(
-    "--keep", multiple=True, metavar="NAME", help="A group, or a table, of which nothing is deleted. May be repeated."
-)
+@click.option("--keep", multiple=True, metavar="NAME", help="Delete nothing of this group or table. May be repeated.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_client()
 def free(
     name: str, user: str | None, shared: str | None, keep: tuple[str, ...], yes: bool, client: Client, form: str
 ) -> None:
-    """Remove all that a user holds: rows, retained and delayed messages, consumer groups and MQTT sessions.
+    """Remove what a user holds: rows, retained and delayed messages, consumer groups and MQTT sessions.
 
     A row is held by the user who wrote it last, and a group by the user who created it. Only the rows, retained
     messages and groups that a permission with {sub} covers are removed. The others stay without an owner. Published
@@ -131,6 +129,6 @@ def free(
         _note_kept(freed["shared_rows"], "rows", is_disowned=shared != SharedRows.KEEP)
         _note_kept(freed["shared_groups"], "consumer groups", is_disowned=bool(freed["disowned_groups"]))
     if user is not None and topic_token(user) != user and output.is_table(form):
-        output.note(f"topics, groups and the keys of rows spell this name {topic_token(user)}")
+        output.note(f"topics, groups and row keys spell this name {topic_token(user)}")
     if user is not None and freed.total() and output.is_table(form):
         output.note(f"to end the user's tokens too: {command_here('key revoke', name, options=('--user', user))}")

@@ -48,15 +48,15 @@ _narrowing = stacked(
     _filters_option("--subscribe", "subscribe", "Topics the user may subscribe to; {sub} expands to the user's name."),
     _filters_option("--group", "groups", "Consumer groups the user may join, by name or filter."),
     _filters_option("--delete", "delete", "Topics whose messages the user may delete."),
-    _filters_option("--table-read", "table_read", "Tables, or keys of a table, the user may read.", "TABLE[:KEY]"),
-    _filters_option("--table-write", "table_write", "The same for puts and deletes.", "TABLE[:KEY]"),
+    _filters_option("--table-read", "table_read", "Tables, or row keys, that the user may read.", "TABLE[:KEY]"),
+    _filters_option("--table-write", "table_write", "Tables, or row keys, that the user may write.", "TABLE[:KEY]"),
 )
 _permission_options = stacked(
     _narrowing,
     _filters_option(
         "--presence",
         "presence",
-        "Topics whose subscribers the user sees by name, or none; by default in rooms, if users may write there.",
+        "Topics whose subscribers the user may see by name, or none. By default: rooms in which users may write.",
     ),
     click.option(
         "--change-rooms/--no-change-rooms",
@@ -72,14 +72,18 @@ _permission_options = stacked(
     click.option(
         "--push/--no-push", default=None, help="Allow users to manage their own devices, inbox and preferences.  [no]"
     ),
-    click.option("--campaigns/--no-campaigns", default=None, help="Allow what the console does.  [no]"),
+    click.option(
+        "--campaigns/--no-campaigns",
+        default=None,
+        help="Allow sending and managing broadcasts, and looking up users, as the console does.  [no]",
+    ),
     click.option("--watch/--no-watch", default=None, help="Allow viewing the cluster's status.  [no]"),
     click.option("--admin/--no-admin", default=None, help="Allow administering the cluster.  [no]"),
     click.option("--full/--no-full", default=None, help="Give a certificate full permissions, as a node has.  [no]"),
     click.option(
         "--backend/--no-backend",
         default=None,
-        help="The tokens are for trusted programs, which have no share of the limits and may use hold.",
+        help="The tokens are for trusted programs, which are not bound by a user's share of limits and may use --hold.",
     ),
     click.option("--life", "life_s", callback=_life, metavar="AGE", help="Maximum token lifetime.  [1d]"),
     click.option(
@@ -98,7 +102,9 @@ _permission_options = stacked(
     ),
 )
 _provider_options = stacked(
-    click.option("--jwks", metavar="URL|FILE", help="Public keys of an identity provider. Nodes keep a URL current."),
+    click.option(
+        "--jwks", metavar="URL|FILE", help="Public keys of an identity provider. Nodes refresh them from a URL."
+    ),
     click.option("--issuer", metavar="TEXT", help="The iss claim of the provider's tokens.  [KEY]"),
     click.option("--audience", metavar="TEXT", help="The aud claim that tokens must have.  [the cluster's name]"),
     click.option(
@@ -113,19 +119,22 @@ _provider_options = stacked(
         "backdated_s",
         callback=parsed_by(lambda text: 0 if text in ("0", "0s") else parse_age(text, "--backdated")),
         metavar="AGE",
-        help="How far the provider dates iat back. Revocations allow for it.  [5m for Microsoft Entra ID, else 0]",
+        help="How far the provider backdates iat. Revocations allow for it.  [5m for Microsoft Entra ID, else 0]",
     ),
 )
 _NAME = click.argument("name", metavar="KEY")
-_YES = click.option("--yes", is_flag=True, help="Do not ask before a further key gets --push or {room}.")
+_YES = click.option(
+    "--yes", is_flag=True, help="Do not ask before giving --push or {room} to more than one signing key."
+)
 
 
 @click.group()
 def key() -> None:
-    """Manage signing keys and access rules. Your application signs its users' tokens with a key.
+    """Manage signing keys and access rules. Your application signs its users' access tokens with a signing key.
 
-    A KEY such as cert:billing is a rule for the client certificate with the common name billing. cert:* applies to all
-    other certificates, and the rule anyone to clients without a token. A certificate without a rule may do nothing.
+    A KEY such as cert:billing is a rule for the client certificate with the common name billing. The rule cert:*
+    applies to all other certificates. The rule named anyone applies to clients without a token. A certificate without a
+    rule may do nothing.
     """
 
 
@@ -138,7 +147,7 @@ key.add_command(free)
 @key.command(name="list", cls=Command)
 @with_client()
 def list_keys(client: Client, form: str) -> None:
-    """List keys and the most that their tokens can allow."""
+    """List the signing keys, and the maximum permissions of their tokens."""
     _print_rights(client.ask("keys")["rows"], _COLUMNS, form=form, droppable=_DROPPABLE)
 
 
@@ -198,8 +207,8 @@ def add(name: str, file: Path | None, public: Any, yes: bool, connect: Connect, 
 
     The cluster stores only the public key. With cert:NAME as KEY, this sets the permissions of a client certificate.
 
-    In a FILTER or a table's KEY, {sub} stands for the user, {room} for each of the user's rooms, and {room:ROLE} for
-    those in which the user has that role, as in --subscribe "room.{room}.>". See lanyinglog room --help.
+    In a FILTER or a row key, {sub} stands for the user, {room} for each of the user's rooms, and {room:ROLE} for the
+    rooms in which the user has that role, as in --subscribe "room.{room}.>". See lanyinglog room --help.
     """
     from lanyinglog.access.tokens import new_key
 
@@ -283,7 +292,7 @@ def _warn_if_for_users(row: dict[str, Any], form: str) -> None:
     ):
         effect = "with --backend, each of them can fill the shared limits and stop retention"
         signs = f"{USER}, {{room}}" if row.get("rooms") else USER
-        output.warn(f"{row['key']} has {signs} or --push, like a key of end users: {effect}", form=form)
+        output.warn(f"{row['key']} has {signs} or --push, like a signing key for end users: {effect}", form=form)
 
 
 def _warn_of_placeholders(given: dict[str, Any], form: str) -> None:
@@ -416,8 +425,8 @@ def change(name: str, yes: bool, client: Client, form: str, **rights: Any) -> No
 def remove(name: str, client: Client, form: str) -> None:
     """Delete KEY and invalidate all its tokens immediately.
 
-    A certificate whose rule is deleted gets the permissions of cert:*. Without that rule it has none, except that admin
-    has all. To lock a certificate out, use key revoke.
+    A certificate whose rule is deleted gets the permissions of cert:*. Without that rule it has no permissions, except
+    that the certificate named admin has all of them. To lock a certificate out, use key revoke.
     """
     row = client.ask("key_remove", key=name)
     if name == OTHERS:
@@ -431,14 +440,14 @@ def remove(name: str, client: Client, form: str) -> None:
     else:
         effect = "its tokens are now invalid"
         if logins := len(client.ask("logins", key=name)["rows"]):
-            effect += f", and its logins ({logins:,}) are refused until a key has this name again"
+            effect += f", and its logins ({logins:,}) are refused until a signing key has this name again"
     output.print_result(row, f"removed {name}: {effect}", form=form)
 
 
 @click.command(cls=Command)
 @click.argument("file", type=click.Path(path_type=Path), metavar="FILE")
 @click.argument("user", metavar="USER")
-@click.option("--key", "name", metavar="KEY", help="Name of the key.  [the name of FILE]")
+@click.option("--key", "name", metavar="KEY", help="Name of the signing key.  [the name of FILE]")
 @click.option(
     "--life", "life_s", callback=_life, default="1h", show_default=True, metavar="AGE", help="Token lifetime."
 )
@@ -455,10 +464,10 @@ def token(
     form: str,
     **narrower: Sequence[str],
 ) -> None:
-    """Print a token for USER, signed with the private key in FILE.
+    """Print an access token for USER, signed with the private key in FILE.
 
-    Without filters, the token has all the permissions of its key. With any filter or --no-push, it may delete messages
-    only as --delete says.
+    Without filters, the token has all the permissions of its signing key. With any filter or --no-push, the token may
+    delete messages only in the topics that you give with --delete.
     """
     from lanyinglog.access.tokens import read, sign
 
@@ -469,7 +478,7 @@ def token(
             (check_right if kind in TABLE_RIGHTS else check_filter)(right)
     name = file.stem if name is None else name
     if is_rule(name):
-        raise ConfigError(f"{name} is a certificate rule, which signs no tokens: choose a key with --key")
+        raise ConfigError(f"{name} is a certificate rule, which signs no tokens: choose a signing key with --key")
     private = read_pem(file, "PRIVATE KEY")
     with connect() as client:
         known = _keys_by_name(client)

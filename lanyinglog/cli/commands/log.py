@@ -68,8 +68,8 @@ def _limit(name: str, what: str) -> Decorator[Any]:
 @_limit("age", "message age, such as 7d; older messages are removed")
 @_limit("bytes", "log size, such as 256MB; the oldest messages are removed")
 @_limit("messages", "message count; the oldest messages are removed")
-@click.option("--topics", metavar="FILTER", help="Give only these topics the age, or with --no-max-age none.")
-@click.option("--remove-rule", is_flag=True, help="With --topics, let them follow the rule around them again.")
+@click.option("--topics", metavar="FILTER", help="Apply --max-age or --no-max-age only to these topics.")
+@click.option("--remove-rule", is_flag=True, help="Remove the rule for --topics, so that any wider rule applies again.")
 @log_option("The same as NAME.")
 @click.option("--yes", is_flag=True, help="Do not ask before deleting stored messages.")
 @with_connect()
@@ -85,7 +85,8 @@ def set_limits(
 ) -> None:
     """Change the retention limits of the log NAME, or of main. Limits that you do not specify are unchanged.
 
-    Messages beyond a limit are deleted permanently, as soon as no group holds them. If there are any, it asks first.
+    Messages beyond a limit are deleted permanently, as soon as no group holds them. If there are such messages, the
+    command asks for confirmation.
 
     With --topics it sets a rule, which gives those topics their own age. The narrowest rule decides for each topic,
     and the log's own limits still apply to all. The nodes erase expired messages, and reuse their space.
@@ -235,7 +236,7 @@ def _is_known_empty(client: Client, filter: str, logs: Sequence[str]) -> bool:
 @log_option("The same as NAME.")
 @client_options(60.0, "Give up after this long without progress.")
 def compact(name: str | None, log: str | None, servers: Sequence[Address], timeout_s: float, form: str) -> None:
-    """Erase now all that is purged, deleted or expired in a log.
+    """Erase a log's purged, deleted and expired data now.
 
     The nodes do that by themselves within about a day. This command waits until each node that is up has overwritten
     the bytes, and says how much the log has shrunk. It removes no message that can be read.

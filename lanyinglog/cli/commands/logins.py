@@ -21,12 +21,12 @@ from lanyinglog.text.text_files import decode, read_text
 
 _FILE_BYTES_MAX = 64 << 20
 _NAME = click.argument("name", metavar="NAME")
-_KEY = click.option("--key", required=True, metavar="KEY", help="The key whose rights apply.")
+_KEY = click.option("--key", required=True, metavar="KEY", help="The signing key whose permissions apply.")
 
 
 @click.group()
 def login() -> None:
-    """Manage the user names and passwords of MQTT clients. A login has the rights of a key."""
+    """Manage the user names and passwords of MQTT clients. A login has the permissions of a signing key."""
 
 
 @login.command(cls=Command)
@@ -34,22 +34,28 @@ def login() -> None:
 @_KEY
 @click.option("--prompt", is_flag=True, help="Ask for the password.")
 @click.option("--password-stdin", is_flag=True, help="Read the password from standard input.")
-@click.option("--cost", type=click.Choice(COSTS), help="How slow the hash of a password that you give is.  [high]")
-@click.option("--replace", is_flag=True, help="Change the password or key of an existing login.")
+@click.option(
+    "--cost",
+    type=click.Choice(COSTS),
+    help="Hashing cost for a password that you give. A higher cost is slower.  [high]",
+)
+@click.option("--replace", is_flag=True, help="Change the password or signing key of an existing login.")
 @with_connect()
 def add(
     name: str, key: str, prompt: bool, password_stdin: bool, cost: Any, replace: bool, connect: Connect, form: str
 ) -> None:
     """Create a login. Unless you give a password, one is generated and printed once.
 
-    In the rights of KEY, {sub} stands for NAME.
+    In the permissions of KEY, {sub} stands for NAME.
     """
     check_user(name)
     password = _given_password(prompt, password_stdin)
     with connect() as client:
         rights = _known_key(client, key)
         if not replace and client.ask("logins", name=name)["rows"]:
-            raise ConfigError(f"the login {name!r} already exists: to change its password or key, add --replace")
+            raise ConfigError(
+                f"the login {name!r} already exists: to change its password or signing key, add --replace"
+            )
         row = client.ask("login_set", name=name, key=key, password=password, cost=cost)
     if not output.is_table(form):
         output.print_json(row)
@@ -99,7 +105,7 @@ def _mqtt_filter(pattern: str) -> str:
 @click.argument("file", type=click.Path(path_type=Path), metavar="FILE")
 @_KEY
 @click.option("--plain", is_flag=True, help="The file has passwords in place of hashes.")
-@click.option("--cost", type=click.Choice(COSTS), help="How slow the stored hashes are.  [low]")
+@click.option("--cost", type=click.Choice(COSTS), help="Cost of the stored hashes. A higher cost is slower.  [low]")
 @with_connect()
 def import_logins(file: Path, key: str, plain: bool, cost: Any, connect: Connect, form: str) -> None:
     """Import Mosquitto's password file. Its passwords keep working, and replace those of logins with the same names."""
@@ -120,14 +126,14 @@ def import_logins(file: Path, key: str, plain: bool, cost: Any, connect: Connect
 
 
 @login.command(name="list", cls=Command)
-@click.option("--key", metavar="KEY", help="Only the logins of this key.")
+@click.option("--key", metavar="KEY", help="Only the logins of this signing key.")
 @with_client()
 def list_logins(key: str | None, client: Client, form: str) -> None:
     """List the logins. IN_TOPICS is what {sub} stands for."""
     rows = [listed._asdict() for listed in client.logins.list(key=key)]
     output.print_rows(rows, ("name", "key", "in_topics", "cost", "imported"), form=form, empty="no logins yet")
     if missing := {row["key"] for row in rows} - {row["key"] for row in client.ask("keys")["rows"]}:
-        output.warn(f"the logins of removed keys are refused: {', '.join(sorted(missing))}", form=form)
+        output.warn(f"the logins of removed signing keys are refused: {', '.join(sorted(missing))}", form=form)
 
 
 @login.command(cls=Command)

@@ -36,7 +36,10 @@ _FAILURES_MAX = 2
 @click.argument("name")
 @click.option("--topics", "filters", metavar="FILTER", multiple=True, required=True, help="Its topics. Repeatable.")
 @click.option(
-    "--parts", type=Count(1, LOGS_MAX - 1), metavar="N", help="Make N logs, chosen by the token at the first *."
+    "--parts",
+    type=Count(1, LOGS_MAX - 1),
+    metavar="N",
+    help="Make N logs. The topic's word at the first * selects the log.",
 )
 @click.option("--nodes", metavar="ID,...", help="Nodes that store it.  [all]")
 @click.option("--replicas", type=Count(1, MEMBERS_MAX), metavar="N", help="Put each part on only N of the nodes.")
@@ -64,8 +67,9 @@ def create(
     """Create a log for some topics, with its own retention.
 
     Clients find it by topic. Order, batches, transactions and groups hold within a log. The topics must have no
-    messages yet, unless --purge deletes those. Neither the topics nor the number of parts can change later.
-    Groups of main get none of its messages, so it asks first if their filters match its topics.
+    messages yet, unless --purge deletes those. Neither the topics nor the number of parts can change later. Consumer
+    groups of main get no messages from the new log, so the command asks for confirmation if their filters match its
+    topics.
     """
     arguments = {key: rest[key] for key in ("parts", "replicas", "port_offset", "purge")} | limits_in(rest)
     arguments |= {"nodes": nodes and [parse_node_id("--nodes", node.strip()) for node in nodes.split(",")]}

@@ -38,7 +38,11 @@ _PLANNED_S = 0.2
     metavar="DURATION",
     help="How long an open app has to confirm it, before devices are woken. [10s]",
 )
-@click.option("--once", metavar="NAME", help="Send it once, however often you run this. Other content fails.")
+@click.option(
+    "--once",
+    metavar="NAME",
+    help="Idempotency key: repeating the command sends nothing new, and fails if the content differs.",
+)
 @with_client()
 def notify(user: str, once: str | None, client: Client, form: str, **fields: Any) -> None:
     """Notify USER: in the inbox, in open apps, and then on devices. Prints the notification's id."""
@@ -63,7 +67,7 @@ def notify(user: str, once: str | None, client: Client, form: str, **fields: Any
 def withdraw(user: str, id: str, client: Client, form: str) -> None:
     """Take the notification ID back from USER. It leaves the inbox, and wakes no more devices.
 
-    A device that has been woken already keeps it. An ID that USER does not have is no error.
+    A device that has been woken already keeps it. It is not an error if USER has no such notification.
     """
     client.withdraw(user, id)
     summary = f"stored the withdrawal of {id}; follow it with: {command('why', user, id)}"
@@ -75,7 +79,7 @@ def withdraw(user: str, id: str, client: Client, form: str) -> None:
 @click.argument("id", metavar="[ID]", required=False)
 @with_client()
 def why(user: str, id: str | None, client: Client, form: str) -> None:
-    """Explain what became of the notification or broadcast ID for USER. Without ID: of the newest in the inbox."""
+    """Explain what became of the notification or broadcast ID for USER. ID defaults to the newest in the inbox."""
     catch_up(client)
     heading = []
     if id is None:
@@ -140,13 +144,13 @@ def _parse_vendor(_ctx: click.Context, param: click.Parameter, given: tuple[str,
     metavar="PROVIDER.KEY=VALUE",
     multiple=True,
     callback=_parse_vendor,
-    help="What a provider calls it, such as vivo.category=ORDER. Repeatable.",
+    help="A provider's name for the category, such as vivo.category=ORDER. Repeatable.",
 )
 @with_client()
 def set_category(name: str, vendor: list[tuple[str, str, str]], client: Client, form: str, **given: Any) -> None:
     """Set rules of the category NAME, and keep its other rules. An empty value, as in --cap "", removes one.
 
-    A new --opt-in is refused until the cluster has chosen on or off with category strict.
+    Before you can give a category --opt-in, you must run category strict on or category strict off.
     """
     rules = {rule: setting for rule, setting in given.items() if setting is not None}
     rules |= {rule: None for rule, setting in given.items() if setting == ""}
@@ -168,7 +172,7 @@ def list_categories(client: Client, form: str) -> None:
 
 @category.command(name="remove", cls=Command)
 @click.argument("name", metavar="NAME")
-@click.option("--yes", is_flag=True, help="Do not ask, if it needs opt-in or categories are strict.")
+@click.option("--yes", is_flag=True, help="Do not ask, even if it needs opt-in or categories are strict.")
 @with_client()
 def remove_category(name: str, yes: bool, client: Client, form: str) -> None:
     """Remove the rules of the category NAME. It then has no cap and no quiet hours, and needs no opt-in.

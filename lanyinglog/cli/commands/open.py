@@ -46,13 +46,14 @@ BROWSER_START_S = 20.0
     "file",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Private key that signs the token, if one is required.  [the only key with --watch in the current directory]",
+    help="Private key that signs the access token, if one is required."
+    "  [the only signing key with --watch in the current directory]",
 )
 @client_options()
 def browse(url: str | None, file: Path | None, servers: tuple[Address, ...], timeout_s: float, form: str) -> None:
     """Open the cluster's dashboard in a browser, or print its URL if there is no browser.
 
-    If the dashboard requires a token, a read-only one is signed that is valid for an hour.
+    If the dashboard requires an access token, the command signs a read-only token that is valid for an hour.
     """
     page = _checked(url) if url is not None else _page_here(servers)
     address = page
@@ -137,9 +138,11 @@ def _token(file: Path | None, servers: Sequence[Address], *, timeout_s: float, f
     private = read_pem(file, "PRIVATE KEY")
     row = keys.get(file.stem)
     if row is None:
-        raise ConfigError(f"the name of {file} matches no key of this cluster; known keys: {', '.join(keys) or 'none'}")
+        raise ConfigError(
+            f"the name of {file} matches no signing key of this cluster; known keys: {', '.join(keys) or 'none'}"
+        )
     if wrong := _why_unfit(row):
-        raise ConfigError(f"users of {file.stem} {wrong}: create another key with {_make_key()}")
+        raise ConfigError(f"users of {file.stem} {wrong}: create another signing key with {_make_key()}")
     life_s = min(LIFE_S, row["life_s"])
     names = {"key": file.stem, "cluster": row["cluster"], "user": getpass.getuser()}
     return sign(private, **names, life_s=life_s, publish=(), groups=(), table_write=(), push=False)

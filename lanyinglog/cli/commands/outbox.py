@@ -83,7 +83,7 @@ def init(url: str, only_prints: bool, form: str) -> None:
 @outbox.command(cls=Command)
 @_with_url
 @cluster_options("Local cluster directory, instead of --server.")
-@click.option("--name", metavar="NAME", help="The name under which it reports.  [the host's name]")
+@click.option("--name", metavar="NAME", help="The name under which this process reports its status.  [the host's name]")
 @click.option("--metrics-listen", metavar="H:P", help="Listen address for /metrics and /ready.  [off]")
 @click.option("--log-format", metavar="FORMAT", help="text, json, or auto: text on a terminal.  [auto]")
 def run(url: str, servers: tuple[Address, ...], directory: Path | None, **options: Any) -> int:
@@ -122,7 +122,7 @@ def list_rows(url: str, limit: int, form: str) -> None:
 @_with_url
 @format_option()
 def retry(ids: tuple[int, ...], is_all: bool, url: str, form: str) -> int:
-    """Have rows that are set aside published after all. Exits with 1 if an ID is not set aside."""
+    """Try again to publish rows that were set aside. Exits with 1 if an ID is not set aside."""
     if bool(ids) == is_all:
         raise ConfigError("give either the ids from lanyinglog outbox list, or --all")
     with _table_at(url) as table:

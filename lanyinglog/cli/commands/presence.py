@@ -32,8 +32,8 @@ _POLL_S = 1.0
 def presence(topic: str, once: bool, count: int | None, client: Client, form: str) -> None:
     """Print the users whose subscriptions cover TOPIC, and then who comes and goes, until Ctrl-C.
 
-    Only users with a token count. One goes offline 10 s after the last subscription. Above 1,000 users, only their
-    number is printed.
+    Only users with an access token are included. A user goes offline 10 s after their last subscription ends. Above
+    1,000 users, only their number is printed.
     """
     with client.presence(topic) as changes:
         if not changes.count:

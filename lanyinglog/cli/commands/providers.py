@@ -179,7 +179,7 @@ def _summary(name: str) -> str:
 def add() -> None:
     """Add a provider, or change the given options and keep its others. An empty value, as in --url "", removes one.
 
-    Keys are copied, and a running pusher uses them within a second.
+    Credentials are copied, and a running pusher uses them within a second.
     """
 
 
@@ -210,14 +210,18 @@ def _add_command(kind: str, found: type[Provider]) -> click.Command:
         )
 
     options = [_click_option(own_option) for own_option in found.options]
-    rate_help = f"The most devices that one pusher sends to in a second.  [{found.limits.rate_per_s}]"
+    rate_help = f"Maximum devices per second that one pusher sends to.  [{found.limits.rate_per_s}]"
     options.append(click.option("--rate", type=_CountOrEmpty(1, RATE_MAX), metavar="N", help=rate_help))
     proxy_help = "Connect through this forward proxy: http://[USER:PASSWORD@]HOST:PORT."
     options.append(click.option(flag("proxy"), "proxy", metavar="URL", help=proxy_help))
-    name_help = f"The name that its devices give, if the cluster has several apps or environments.  [{kind}]"
+    name_help = f"The provider name that devices register with, if you have several apps or environments.  [{kind}]"
     options.append(click.option(flag("name"), "name", default=kind, metavar="NAME", help=name_help))
-    replaced = "the key, or the kind of the name" if kind == "webpush" else "the kind of the name"
-    replace_help = f"Change {replaced}, which voids all its devices."
+    replaced = (
+        "the VAPID key, or the kind of provider with this name"
+        if kind == "webpush"
+        else "the kind of provider with this name"
+    )
+    replace_help = f"Change {replaced}. That invalidates all its devices."
     options.append(click.option(flag("replace"), "replace", is_flag=True, help=replace_help))
     return click.command(kind, cls=Command, help=_summary(kind))(stacked(*options)(_with_pusher(callback)))
 
@@ -307,7 +311,7 @@ def _add(pusher: _Pusher, name: str, kind: str, change: _EntryChange, form: str,
     summary = [f"{'added' if stored is None else 'changed'} {name} in {directory / FILE_NAME}"]
     summary += [f"  {key.replace('_', ' ')}: {value}" for key, value in facts.items()]
     if has_new_key:
-        summary.append("back up that file: it has the only copy of the new key")
+        summary.append("back up that file: it has the only copy of the new private key")
     output.print_result({"provider": name, "kind": kind, **facts}, "\n".join(summary), form=form)
 
 
@@ -345,8 +349,8 @@ def _note_kind(client: Client, name: str, kind: str, *, may_replace: bool) -> st
 
 
 def _other_kind(name: str, kind: str | None) -> ConfigError:
-    refusal = ConfigError(f"the name {name} belongs to the kind {kind}, and its devices have tokens of that kind")
-    refusal.advice = "choose another --name; or give --replace, which voids those devices"
+    refusal = ConfigError(f"the name {name} belongs to the kind {kind}, and its device tokens are of that kind")
+    refusal.advice = "choose another --name; or give --replace, which invalidates those devices"
     return refusal
 
 
@@ -362,13 +366,17 @@ def _guard_key(
             in_use = _clusters_key(client, name, key if may_replace else own or key, may_replace=may_replace) or own
     except LanyingError as error:
         in_use = own
-        risk = "If browsers have subscribed with another key, the pusher will refuse this one"
-        output.warn(f"the key was not compared with the cluster's: {error.message}. {risk}", form=form)
+        risk = "If browsers have subscribed with another VAPID key, the pusher will refuse this one"
+        output.warn(f"the VAPID key was not compared with the cluster's: {error.message}. {risk}", form=form)
     if in_use in (None, key) or (key, in_use) == (own, replaces):  # the latter change has been allowed before
         return replaces
     if not may_replace:
-        refusal = ConfigError(f"browsers subscribe with the key {in_use}, and another one would void them all")
-        refusal.advice = "give that key's private half with --key, or copy providers.json; to change it, give --replace"
+        refusal = ConfigError(
+            f"browsers subscribe with the VAPID key {in_use}, and another key would invalidate their subscriptions"
+        )
+        refusal.advice = (
+            "give the matching private key with --key, or copy providers.json; to change it, give --replace"
+        )
         raise refusal
     return in_use
 
@@ -393,7 +401,7 @@ def _announced(client: Client) -> dict[str, dict[str, Any]]:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @_with_pusher
 def remove(name: str, yes: bool, pusher: _Pusher, form: str) -> None:
-    """Remove a provider and its key. Devices stay registered, and their notifications wait until the TTL ends.
+    """Remove a provider and its credentials. Devices stay registered, and their notifications wait until the TTL ends.
 
     For a provider that no pusher has, remove what is left of it: its consumer groups, and each device that is notified.
     """
@@ -586,7 +594,7 @@ def _devices_of(pusher: _Pusher, name: str, user: str, form: str) -> dict[str, R
 
 def _given_device(kind: str, token: Any, subscription: Path | None) -> Recipient:
     if kind == "webpush" and subscription is None:
-        raise ConfigError("a browser has keys besides its endpoint: give --subscription or --user")
+        raise ConfigError("a browser has encryption keys besides its endpoint: give --subscription or --user")
     try:
         keys: Any = None
         if subscription is not None:

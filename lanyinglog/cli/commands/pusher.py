@@ -25,7 +25,7 @@ from lanyinglog.pusher.settings import load_pusher_settings
 @click.command(cls=Command)
 @click.option("--config", "file", type=click.Path(path_type=Path, dir_okay=False), help="TOML settings file.")
 @cluster_options("Local cluster directory, instead of --server. Its pusher's settings are the default.")
-@click.option("--name", metavar="NAME", help="The name under which it reports.  [the host's name]")
+@click.option("--name", metavar="NAME", help="The name under which this process reports its status.  [the host's name]")
 @click.option(
     "--allow-network",
     "allow_networks",

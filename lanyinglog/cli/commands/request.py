@@ -19,11 +19,13 @@ from lanyinglog.format.topics import check_published
 @click.command(cls=TakesNegativeText)
 @click.argument("topic")
 @click.argument("text")
-@click.option("--key", help="Key of the request.")
+@click.option("--key", help="Message key of the request.")
 @click.option(
     "--header", "headers", multiple=True, callback=parse_headers, metavar="NAME=VALUE", help="Header. May be repeated."
 )
-@click.option("--reply-topic", metavar="TOPIC", help="Where the reply comes.  [a new topic below _reply]")
+@click.option(
+    "--reply-topic", metavar="TOPIC", help="Topic on which the reply is expected.  [a new topic below _reply]"
+)
 @with_connect(30.0, "Give up after this long without a reply.", "raw")
 def request(
     topic: str,

@@ -77,7 +77,9 @@ _RestoreNode = Callable[..., Restored]
     help="Settings of one node, instead of --dir. They name its data directory, its cluster and the members.",
 )
 @click.option(
-    "--drill", is_flag=True, help="Make a copy that calls nobody, and in which nothing expires, until you end that."
+    "--drill",
+    is_flag=True,
+    help="Make a test copy that sends no webhooks or notifications, and expires nothing, until you end the drill.",
 )
 @click.option("--live", is_flag=True, help="Replace the old cluster: call its webhooks, and apply its limits at once.")
 @click.option("--no-retention", is_flag=True, help="Lift the limits of all restored logs, rules and tables for good.")

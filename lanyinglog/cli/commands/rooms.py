@@ -58,7 +58,7 @@ _MEMBERS = stacked(
 
 @click.group()
 def room() -> None:
-    """Manage the members of rooms. In a key's permissions, {room} stands for each room of the token's user."""
+    """Manage the members of rooms. In a signing key's permissions, {room} stands for each room that the user is in."""
 
 
 def _listed(
@@ -112,10 +112,10 @@ def _print_change(verb: str, listed: _Roles, name: str | None, form: str) -> Non
 
 @room.command(cls=Command)
 @_MEMBERS
-@click.option("--role", metavar="ROLE", help='Their role, for {room:ROLE} in a key, or "" for plain members.')
+@click.option("--role", metavar="ROLE", help='Their role, for {room:ROLE} in permissions, or "" for plain members.')
 @click.option("--role-column", metavar="TITLE", help='The column of --file that has the roles, or "" for none.  [role]')
-@click.option("--any-role", is_flag=True, help="Take the roles of --file as written, even if no key names them.")
-@click.option("--replace", is_flag=True, help="Also remove all other members of those rooms. It shows them and asks.")
+@click.option("--any-role", is_flag=True, help="Take the roles of --file as written, even if no signing key uses them.")
+@click.option("--replace", is_flag=True, help="Also remove all other members of those rooms, after confirmation.")
 @click.option("--dry-run", is_flag=True, help="With --replace: only show what would change.")
 @click.option("--yes", is_flag=True, help="Do not ask about users who look mistyped, or before --replace removes any.")
 @with_client()
@@ -191,7 +191,7 @@ def _concerns(client: Client, listed: dict[tuple[str, str], str]) -> Iterator[tu
     unknown = sorted({role for role in listed.values() if role} - named) if named else []
     if unknown:
         is_misspelt = not {known_role.lower() for known_role in named}.isdisjoint(map(str.lower, unknown))
-        concern = f"no key names the role {', '.join(unknown):.200}, only {', '.join(sorted(named)):.200}"
+        concern = f"no signing key uses the role {', '.join(unknown):.200}, only {', '.join(sorted(named)):.200}"
         yield concern, as_written if is_misspelt else None
     losses = {
         member: held

@@ -130,8 +130,9 @@ def subscribe(
     TIME is ISO 8601, nanoseconds since the epoch, or a relative time such as -5m. If a node fails, the subscription
     continues on another. If the filters span several logs, order holds within each, and --from applies to each.
 
-    With --group, each message is acknowledged once it is printed, or in a pipe on Linux once it has been read. A new
-    group starts at --from, and an existing group needs no FILTER.
+    With --group, each message is acknowledged once it is printed. If the output is a pipe on Linux, the message is
+    acknowledged once it has been read from the pipe. A new group starts at --from, and an existing group needs no
+    FILTER.
     """
     position = parse_start(start or ("first" if until or group else "new"), now_ns=time.time_ns())
     write = message_writer(form)

@@ -46,8 +46,9 @@ def takeover(
 ) -> None:
     """Continue the cluster with only this node, after the loss of a site has taken its quorum.
 
-    Stop this node first, and leave the other survivors running. The name, certificates and tokens stay. All other
-    nodes are removed, and stop when they reach this one. It refuses while a majority lives. See docs/zones.md.
+    Stop this node first, and leave the other survivors running. The cluster's name, certificates and access tokens stay
+    valid. All other nodes are removed, and stop when they reach this one. The command refuses to run while a majority
+    of the nodes is up. See docs/zones.md.
     """
     if file is None and "LANYINGLOG_NODE" not in os.environ:
         raise ConfigError("name the settings of this machine's stopped node with --config")
@@ -68,7 +69,7 @@ def takeover(
         def ask_again(fence: set[str] | None = None) -> SurvivorSurvey:
             found = find_survivors(plan, timeout_s, fence=fence)
             if _check(plan, found, empty, others_are_off) != risks:
-                error = ConfigError("other nodes answer now than before, so this node has not taken over")
+                error = ConfigError("the set of nodes that answer has changed, so this node has not taken over")
                 error.advice = "repeat the command" + ("" if plan.has_begun else ", or start this node again")
                 raise error
             return found

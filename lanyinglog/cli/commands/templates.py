@@ -108,7 +108,7 @@ def show(name: str, language: str | None, args: dict[str, str] | None, client: C
 @click.option("--yes", is_flag=True, help="Do not ask before removing the whole template.")
 @with_client()
 def remove(name: str, language: str | None, yes: bool, client: Client, form: str) -> None:
-    """Remove the template NAME. Notifications with it that have not yet woken devices fail."""
+    """Remove the template NAME. Notifications that use it will fail, unless they have already woken devices."""
     found = _existing(client, name)
     if language is None:
         if not yes:

@@ -38,13 +38,13 @@ def _print_change(row: dict[str, Any], summary: str, *, applied: bool, form: str
 
 @click.group(name="user")
 def user_group() -> None:
-    """Show a user's inbox, change the user's preferences, or delete all that push knows of the user."""
+    """Show a user's inbox, change the user's preferences, or delete the user's push data."""
 
 
 @user_group.command(cls=Command)
 @USER
-@click.option("--unread", is_flag=True, help="Only what no app has confirmed or opened.")
-@click.option("--mark-read", is_flag=True, help="Mark all that it lists as read.")
+@click.option("--unread", is_flag=True, help="Only notifications that no app has confirmed or opened.")
+@click.option("--mark-read", is_flag=True, help="Mark the listed notifications as read.")
 @with_client()
 def inbox(user: str, unread: bool, mark_read: bool, client: Client, form: str) -> None:
     """List the last 100 notifications of USER, oldest first."""
@@ -60,8 +60,10 @@ def inbox(user: str, unread: bool, mark_read: bool, client: Client, form: str) -
 
 @user_group.command(cls=Command)
 @USER
-@click.option("--off", multiple=True, metavar="CATEGORY", help='Let this category wake no device; "" turns all on.')
-@click.option("--on", multiple=True, metavar="CATEGORY", help="Let it wake devices again.")
+@click.option(
+    "--off", multiple=True, metavar="CATEGORY", help='Stop this category from waking devices; "" turns all on.'
+)
+@click.option("--on", multiple=True, metavar="CATEGORY", help="Let this category wake devices again.")
 @click.option("--consent", multiple=True, metavar="CATEGORY", help="Record consent to this category.")
 @click.option("--withdraw", multiple=True, metavar="CATEGORY", help="Record that consent to it is withdrawn.")
 @click.option("--quiet", metavar="FROM-TO", help='The user\'s own quiet hours, such as 23:00-07:00; "" for none.')
@@ -110,7 +112,8 @@ def prefer(
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @with_client()
 def forget(user: str, yes: bool, client: Client, form: str) -> None:
-    """Delete the devices, preferences, inbox, history and MQTT login of USER, and leave all audiences and rooms.
+    """Delete the devices, preferences, inbox, history and MQTT login of USER, and remove USER from all audiences and
+    rooms.
 
     It cancels the user's delayed notifications. Other messages of their batches are still published.
     The nodes erase the data when the messages of $push.> and $table.push.> expire. The command says when that will be.
@@ -154,7 +157,7 @@ def list_devices(user: str, client: Client, form: str) -> None:
 @USER
 @click.argument("provider", metavar="PROVIDER")
 @click.argument("token", metavar="[TOKEN]", required=False)
-@click.option("--file", type=click.Path(path_type=Path), metavar="FILE", help="Take TOKEN from this file.")
+@click.option("--file", type=click.Path(path_type=Path), metavar="FILE", help="Take the device token from this file.")
 @click.option("--zone", metavar="ZONE", help="Set the user's time zone too, unless the user has chosen one.")
 @click.option("--language", metavar="TAG", help="The device's language, such as zh-CN.")
 @with_client()

@@ -28,8 +28,8 @@ _FIGURES = ("delivered", "behind", "retrying", "letters", "success", "p99_s", "p
 
 _of_webhook = stacked(click.argument("name"), with_client())
 _settings = stacked(
-    click.option("--concurrency", type=Count(0), help="The most requests under way.  [0: 16 for each pusher]"),
-    click.option("--rate", type=float, metavar="N", help="The most requests a second.  [0: no limit]"),
+    click.option("--concurrency", type=Count(0), help="Maximum concurrent requests.  [0: 16 for each pusher]"),
+    click.option("--rate", type=float, metavar="N", help="Maximum requests per second.  [0: no limit]"),
     click.option(
         "--request-timeout",
         type=Seconds(may_be_zero=True),
@@ -240,7 +240,13 @@ def resume(name: str, client: Client, form: str) -> None:
 
 
 @webhook.command(cls=Command)
-@click.option("--overlap", default="24h", show_default=True, metavar="TIME", help="How long the old secret signs too.")
+@click.option(
+    "--overlap",
+    default="24h",
+    show_default=True,
+    metavar="TIME",
+    help="How long requests are also signed with the old secret.",
+)
 @_of_webhook
 def rotate(name: str, overlap: str, client: Client, form: str) -> None:
     """Print a new secret for NAME. If the old one has leaked, give --overlap 0."""

@@ -46,7 +46,9 @@ LEAVE_S_MAX = 5.0
 @click.argument("group", metavar="GROUP")
 @click.argument("words", nargs=-1, required=True, metavar="[FILTER]... MODULE:FUNCTION")
 @option("--concurrency", type=Count(1, CONCURRENCY_MAX), default=1, help="Jobs that run at the same time.  [1]")
-@click.option("--credit", type=Count(1, HELD_MAX), help="The most jobs that it holds, including prefetched ones.")
+@click.option(
+    "--credit", type=Count(1, HELD_MAX), help="Maximum jobs that the worker holds, including prefetched jobs."
+)
 @click.option(
     "--isolate-context/--no-isolate-context",
     default=True,
@@ -61,7 +63,12 @@ LEAVE_S_MAX = 5.0
     help="Whether retention keeps a new group's unfinished jobs and dead letters.  [--hold, unless for an end user]",
 )
 @option(
-    "--grace", "grace_s", type=Seconds(), default=25.0, metavar="AGE", help="How long a stop waits for jobs.  [25s]"
+    "--grace",
+    "grace_s",
+    type=Seconds(),
+    default=25.0,
+    metavar="AGE",
+    help="How long to wait for running jobs when stopping.  [25s]",
 )
 @option("--from", "start", default="first", metavar="first|new|SEQ|TIME", help="Where a new group starts.  [first]")
 @option(

@@ -46,8 +46,9 @@ def _own_tls(shared: dict[str, Any], source: Path, directory: Path, role: str, h
             authority.issue(own["tls_cert"], directory.name, [host])
         elif _is_within(shared["tls_key"], source):
             output.note(
-                f"lanyinglog: {directory.name} gets a copy of the key of {source.name}, because {directory.parent}"
-                f" lacks the key of its CA. To change that, replace {own['tls_cert']} and {own['tls_key']}"
+                f"lanyinglog: {directory.name} gets a copy of the private key of {source.name}, because"
+                f" {directory.parent} lacks the private key of its CA."
+                f" To change that, replace {own['tls_cert']} and {own['tls_key']}"
             )
     for key, file in own.items():
         if not file.exists() and _is_within(shared[key], source):

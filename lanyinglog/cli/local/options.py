@@ -26,9 +26,13 @@ size_options = stacked(
     ),
 )
 edges_option = option(
-    "--edges", type=Count(0, EDGES_MAX), help="Number of edges; their ports are the nodes' +50.  [as before, or 0]"
+    "--edges",
+    type=Count(0, EDGES_MAX),
+    help="Number of edges. Their ports are 50 above those of the nodes.  [as before, or 0]",
 )
-pusher_option = option("--no-pusher", is_flag=True, help="Start no pusher: webhooks and notifications then wait.")
+pusher_option = option(
+    "--no-pusher", is_flag=True, help="Do not start a pusher. Webhooks and notifications wait until one runs."
+)
 web_origins_option = option(
     "--web-origins",
     metavar="URL,...",

@@ -59,7 +59,7 @@ class _Handler(SimpleHTTPRequestHandler):
         if stranger or is_forwarded(headers):
             return "these pages are only for the account that runs dev, and not for a proxy or another account"
         if _is_private(Path(super().translate_path(self.path)).relative_to(self.directory)):
-            return "dotfiles, keys and data files are not served"
+            return "dotfiles, private keys and data files are not served"
         return why_refused(headers)
 
     def translate_path(self, path: str) -> str:

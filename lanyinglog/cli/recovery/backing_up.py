@@ -125,7 +125,7 @@ def _copy_routed(plan: BackupPlan, route: LogRoute, directory: Path) -> _Unseale
         raise failure from error
     own_route = copy.content.routes.get(route.name)
     if own_route is not None and own_route.id != route.id:
-        other = StoreError(f"log {route.name}: {copy.files.origin} is another one than that in the routes of main")
+        other = StoreError(f"log {route.name}: {copy.files.origin} is not the log that the routes of main refer to")
         other.advice = "if the log was just removed and created again, repeat the backup; otherwise run doctor"
         raise other
     return replace(copy, route=route)

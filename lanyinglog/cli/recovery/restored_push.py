@@ -54,7 +54,9 @@ class RestoredPush:
             )
         if self.providers:
             keys = (
-                ", which voids all Web Push subscriptions" if self.has_web_push or "webpush" in self.providers else ""
+                ", which invalidates all Web Push subscriptions"
+                if self.has_web_push or "webpush" in self.providers
+                else ""
             )
             yield (
                 f"a backup lacks the providers ({_listed(self.providers)}), so no device is woken, although provider"

@@ -55,7 +55,7 @@ class Restored:
 def read_backup(source: Path) -> dict[str, LogBackup]:
     """The logs in ``source`` by name. It is the backup of one log, or has such a backup in each subdirectory."""
     if is_raw(source):
-        error = ConfigError(f"{source} is a raw backup: a release before that of the nodes took it")
+        error = ConfigError(f"{source} is a raw backup: it was taken with an older release than that of the nodes")
         error.advice = f"finish it once, and restore NEW: lanyinglog backup NEW --data {shell_word(source)}"
         raise error
     folders = [source]
@@ -69,8 +69,8 @@ def read_backup(source: Path) -> dict[str, LogBackup]:
         logs[manifest.log] = LogBackup(folder, manifest)
     if MAIN not in logs:
         raise ConfigError(
-            f"{source} has only {', '.join(logs)}, and a cluster needs main, which has the routes and keys: put a"
-            " backup of each log into a subdirectory of one directory, and restore that"
+            f"{source} has only {', '.join(logs)}, and a cluster needs main, which has the routes and signing keys:"
+            " put a backup of each log into a subdirectory of one directory, and restore that"
         )
     return logs
 

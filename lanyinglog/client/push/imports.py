@@ -49,14 +49,14 @@ async def checked_devices(given: Iterable[object], kinds: Mapping[str, str]) -> 
 def _merged(first: ImportedDevice, again: ImportedDevice) -> ImportedDevice:
     """One device from two that have the same address. Raises `BadRequest` if they contradict each other."""
     if first.user != again.user:
-        raise BadRequest(f"its token is also listed for {first.user!r:.99}, and a device has one user")
+        raise BadRequest(f"its device token is also listed for {first.user!r:.99}, and a device has one user")
     for name in ("keys", "zone", "language"):
         if (
             (first_value := getattr(first, name))
             and (second_value := getattr(again, name))
             and first_value != second_value
         ):
-            raise BadRequest(f"its token is also listed with a different value of {name}: remove one of the two")
+            raise BadRequest(f"its device token is also listed with a different value of {name}: remove one of the two")
     return first._replace(zone=first.zone or again.zone, language=first.language or again.language)
 
 

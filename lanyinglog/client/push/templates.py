@@ -64,7 +64,7 @@ class Templates:
         """
         if not isinstance(languages, Mapping | None):
             raise BadRequest(
-                f"languages has the texts of each, like {{'en': {{'title': 'Hi'}}}}, not {languages!r:.99}"
+                f"languages must map languages to texts, like {{'en': {{'title': 'Hi'}}}}, not {languages!r:.99}"
             )
         while True:
             row = await self._row(name)
