@@ -65,7 +65,7 @@ async def test_a_peer_has_all_rights(tls, node_secret, certificate, secret):
     ("node_secret", "certificate", "secret", "why"),
     [
         (SECRET, "edge", None, "needs the cluster's secret"),
-        (SECRET, "edge", b"x" * 16, "another secret"),
+        (SECRET, "edge", b"x" * 16, "secret differs from"),
         (None, "till", None, "lacks full permissions"),
         (None, "till", SECRET, "lacks full permissions"),
     ],
