@@ -15,6 +15,7 @@ from compatibility import (
     live_campaigns,
     live_fates,
     live_increments,
+    live_lifetimes,
     live_operations,
     live_sums,
     live_webhook_state,
@@ -169,6 +170,7 @@ def tour() -> Facts:
         facts |= live_fates.tour(node, web, token)
         facts |= _routes(web, token, ids, live_fates.REQUESTS)
         facts |= live_webhook_state.tour(node)
+        facts |= live_lifetimes.tour(node, web)
     return {name: value for name, value in facts.items() if not _TIMING.search(name)}
 
 

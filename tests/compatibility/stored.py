@@ -23,6 +23,7 @@ from compatibility import (
     stored_defaults,
     stored_fates,
     stored_increments,
+    stored_lifetimes,
     stored_operations,
     stored_services,
     wire,
@@ -66,6 +67,7 @@ def contents(client: Any, *, last_seq: float) -> dict[str, Any]:
     found["logs"] = {log.name: _log_contents(client.log(log.name), math.inf) for log in client.logs()}
     found |= stored_applications.contents(client)
     found |= stored_campaigns.contents(client)
+    found |= stored_lifetimes.contents(client)
     return found | stored_services.contents(client)
 
 
@@ -102,6 +104,7 @@ def write() -> dict[str, bytes]:
             with lanyinglog.sync.connect(server) as client:
                 _write_messages(client)
             stored_operations.archive(server)
+            stored_lifetimes.write_blocks(server)
             notes = stored_services.write(server, mqtt, until_killed)
             notes |= stored_applications.write(server, public_key())
             stored_operations.write(server, public_key())
@@ -114,6 +117,7 @@ def write() -> dict[str, bytes]:
                 notes["own_names"] = publish_own_names(server, program.CLUSTER)
                 notes["traced"] = stored_fates.write(server, client)
                 notes["defaults"] = stored_defaults.write(client)
+                notes["lifetimes"] = stored_lifetimes.write(server, client, public_key())
                 notes["audit"] = stored_operations.audit_trails(client)
                 found = contents(client, last_seq=math.inf)  # first, because entries stay in the wal only briefly
                 stored_services.freeze_second_log(client, until_killed)

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from compatibility import program, stored_applications
+from compatibility import program, stored_applications, stored_lifetimes
 from compatibility.mqtt_wire import mqtt_connected
 from support.waiting import until
 
@@ -79,6 +79,7 @@ def write(server: str, mqtt: str, until_killed: ExitStack) -> dict[str, Any]:
         notes = _write_notifications(client) | _write_webhook(client)
         _write_broadcast(client)
         stored_applications.write_push(client)
+        stored_lifetimes.write_push(client)
         notes["waiting_for_timer"] = client.notify("anna", "After a timer", wake_after=WAKE_AFTER_S, ttl=28 * 86_400)
         until(lambda: client.push.why("anna", notes["waiting_for_timer"]).steps, what="it is planned")
     with lanyinglog.sync.connect(server) as client:

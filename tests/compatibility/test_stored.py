@@ -25,6 +25,7 @@ from compatibility import (
     stored_applications,
     stored_defaults,
     stored_fates,
+    stored_lifetimes,
     stored_operations,
     stored_services,
     wire,
@@ -174,6 +175,8 @@ def test_a_log_of_an_earlier_release_opens_whole_and_goes_on(opened: Opened, tmp
         check_dead_letter(client.log("main"), **opened.notes["traced"])
     if "defaults" in opened.notes:
         stored_defaults.check(client.log("main"), **opened.notes["defaults"])
+    if "lifetimes" in opened.notes:
+        stored_lifetimes.check(opened.server, client.log("main"), **opened.notes["lifetimes"])
     if "services" in opened.notes:
         check_services(opened, tmp_path / "pusher")
 
