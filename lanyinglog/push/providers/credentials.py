@@ -16,7 +16,8 @@ from lanyinglog.push.providers.base import ProviderOption
 from lanyinglog.text.text_files import check_pem
 
 URL_OPTION = ProviderOption(
-    "url", "Send to this URL, such as a mock's. A login goes there too, but that of FCM goes to the key's token_uri."
+    "url",
+    "Send requests and sign-ins to this URL, such as a mock's. FCM still signs in at the token_uri of its key file.",
 )
 RSA_BITS_MIN = 2_048
 
