@@ -14,8 +14,8 @@ _COMMANDS = """
 log set --topics lifetimes.> --max-age 180d
 log info --log main
 subscribe lifetimes.> --from first --until last --skip-expired
-delete lifetimes.a SEQ --yes
 delete other SEQ --yes
+delete lifetimes.a SEQ --yes
 withdraw anna NOTIFICATION
 log compact
 log set --topics lifetimes.> --remove-rule

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from compatibility import program, wire
+from compatibility import program, stored_operations, wire
 from support.waiting import until
 
 import lanyinglog
@@ -34,6 +34,7 @@ def write_blocks(server):
         client.delete_message(TOPIC, deleted.seq)
         until(lambda: not client.topics("expiring.a"), what="the message has expired")
         client.set_retention(topics="expiring.>", age_s=365 * 86_400)
+    stored_operations.archive(server)  # an archiver that comes after the compaction would leave a gap
     done = program.run("log", "compact", "--server", server)
     assert done.code == 0, done.err
 
