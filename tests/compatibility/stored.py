@@ -77,6 +77,8 @@ def _messages(client: Any, last_seq: float) -> dict[str, Any]:
         messages = [one for one in subscription if one.seq <= last_seq]
     rows = [[m.seq, m.timestamp, m.topic, m.key and m.key.hex(), dict(m.headers), m.payload.hex()] for m in messages]
     stats = [stat for pattern in FILTERS for stat in client.topics(pattern) if stat.last_seq <= last_seq]
+    # The bytes of a run with deleted messages are an estimate, which differs before and after the run is compacted.
+    stats = [stat for stat in stats if stat.topic != stored_lifetimes.TOPIC]
     return {
         "messages": rows,
         "topics": {one.topic: [one.messages, one.bytes, one.last_seq, one.last_timestamp] for one in stats},
