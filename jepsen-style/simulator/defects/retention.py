@@ -115,7 +115,7 @@ def snapshot_in_part() -> Sequence[Change]:
 
     def fits_early(self: SnapshotSink, head: Any, chunk: Chunk) -> bool:
         if chunk.done and not fits(self, head, chunk):
-            self._head = structs.replace(head, rows=self._received + len(chunk.rows))
+            self._head = dataclasses.replace(head, rows=self._received + len(chunk.rows))
         return True
 
     answer = SnapshotSource.answer

@@ -135,7 +135,8 @@ class Shop(Application):
                     await self._read_after(client, batch[-1].seq)
 
     async def _read_after(self, client: lanyinglog.Client, given_seq: int) -> None:
-        page = await client.table(TABLE).page()
+        # A linearizable read would include the commit anyway, and so hide a client that forgets what it was given.
+        page = await client.table(TABLE).page(linearizable=False)
         self._checker.read(self.name, page, given_seq)
 
     def _begin(self, topic: str, increments: Sequence[Increment], required: Sequence[Condition] = ()) -> Order:
