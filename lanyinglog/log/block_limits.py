@@ -30,7 +30,7 @@ def block_trim_point(
         passed += [blocks.seq_at_time(now_ns - retention.age_s * 10**9) - 1, log.aged_seq]
     if retention.bytes is not None:
         passed.append(_seq_freeing(blocks, bytes_kept - retention.bytes))
-    # A consumer group's hold goes before the limits.
+    # A hold takes priority over the limits.
     last_seq = min(max(passed), log.held_seq - 1, blocks.state.base_seq)
     if last_seq < log.first_seq:
         return None

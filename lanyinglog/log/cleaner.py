@@ -135,7 +135,7 @@ class Cleaner:
 
     def _next_round(self, blocks: StoredBlocks, now: float) -> _CleaningRound | None:
         retained, cleaned = self._retained, self.cleaned
-        # What rules have expired is cleaned in every round, because their watermarks limit the scan to a few blocks.
+        # What rules have expired is cleaned in every round, because their watermarks say which seqs need a scan.
         goal = cleaned._replace(rules=retained.purged.rules)
         daily_goal = goal._replace(purged_at=retained.purged_at, deleted_at=retained.deleted_at)
         has_daily_work = retained.purged_at > cleaned.purged_at or retained.deleted_at > cleaned.deleted_at
@@ -237,7 +237,7 @@ class Cleaner:
             old.pop()
         if old[0].after > blocks.state.start.seq:
             before = blocks.stored(old[0].after)
-            # Cleaning shrinks blocks, so they are merged with a small neighbour, or their number would never fall.
+            # Cleaning shrinks blocks, so a small block before them is merged in, or small blocks would pile up.
             if before.has_room:
                 old.insert(0, before)
         cleaned = (cleaned_run(run, self._retained.purged) for block in old for run in block.runs())

@@ -176,7 +176,7 @@ class Trimmer:
         try:
             point, self.obstacle = self._point(retention, log, wall_ns), None
             wanted = point
-            # A consumer group holds messages. A search without its hold shows what the limits alone would remove.
+            # A group or MQTT's outbox holds messages. A search without that shows what the limits alone would remove.
             if log.held_seq <= log.last_seq:
                 wanted = self._point(retention, replace(log, held_seq=SEQ_MAX), wall_ns)
             self.wanted_seq = log.first_seq if wanted is None else wanted.first_seq
@@ -194,7 +194,7 @@ class Trimmer:
 
     def _point(self, retention: Retention, log: LogExtent, wall_ns: int) -> TrimPoint | None:
         """The trim point among the entries, or else among the blocks."""
-        # The blocks are older than all entries, so a trim point among the entries passes every block too.
+        # The blocks up to the base are older than all entries, so a trim point among the entries passes them too.
         point = trim_point(retention, log, now_ns=wall_ns)
         if point is not None or not self._store.has_blocks():
             return point

@@ -242,7 +242,7 @@ def _block(after: int, end: Boundary, runs: Sequence[KeptRun], frame: bytes) -> 
     body_bytes = sum(len(run.encoded) + RUN_EXTRA_BYTES for run in runs)
     content = _HEAD.pack(after, end.entry, end.timestamp, len(runs), body_bytes, len(frame)) + frame
     taken = _PAGE_HEADER_BYTES + layout.SEAL_BYTES + len(content)
-    # Such a value gets pages of its own. Without padding, the rest of its last page could keep deleted bytes.
+    # Such a value gets pages of its own. It fills them, so that erasure need not read them.
     if taken >= PAGE_BYTES // 2:
         content += bytes(-taken % PAGE_BYTES)
     key = layout.index_key(end.seq)

@@ -328,7 +328,7 @@ def recover(directory: str) -> None:
     crc, size = _COPY_HEAD.unpack_from(record)
     body = record[_COPY_HEAD.size : _COPY_HEAD.size + size]
     if not body or google_crc32c.value(body) != crc:
-        return  # the copies were never synced, so no write to the data file has begun
+        return  # the copies are cleared or torn, so no write to the data file was under way
     with open(os.path.join(directory, layout.DATA_FILE), "r+b") as data:
         file = PageFile(data.fileno())
         if not body.startswith(file.meta):

@@ -36,7 +36,7 @@ def take_step(tables: Tables, state: LogState, *, keys_max: int) -> LogState:
     """
     assert state.installing and state.staging is not None
     left = tables.count(layout.STAGED)
-    # No row has moved yet, so all that the tables have is of the old log.
+    # No row has moved yet, so the tables of `_OLD` have only the old log.
     if left == state.staging.rows:
         emptied = _OLD if state.compacted is not None else (*_OLD, layout.BLOCKS)
         old = ((table, item) for table in emptied for item in tables.items(table))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 from compatibility import live, program, wire
 from compatibility.facts import shape
@@ -87,5 +88,5 @@ def _filled(text, ids):
 def _renamed(facts, ids):
     """``facts`` with the names of ``ids`` in place of their values, which differ from tour to tour."""
     for name, value in ids.items():
-        facts = {fact.replace(f" {value}", f" {name}"): found for fact, found in facts.items()}
+        facts = {re.sub(rf" {value}\b", f" {name}", fact): found for fact, found in facts.items()}
     return facts
