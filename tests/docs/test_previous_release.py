@@ -31,7 +31,7 @@ def release(tmp_path_factory):
     # The release's tests run beside today's, so they must reserve their ports by the same rules.
     shutil.copy(ROOT / "tests/support/ports.py", directory / "tests/support")
     pom = directory / "docs/examples/spring_boot/pom.xml"
-    pom.write_text(re.sub(r"(>lanyinglog</artifactId>\s*<version>)[^<]+", rf"\g<1>{__version__}", pom.read_text()))
+    pom.write_text(re.sub(r"(-client</artifactId>\s*<version>)[^<]+", rf"\g<1>{__version__}", pom.read_text()))
     for name, old, new in STEPS.values():
         text = (directory / name).read_text()
         assert old in text, f"{name} needs no such step: after a release, empty STEPS"
