@@ -15,7 +15,7 @@ from support.waiting import until
 import lanyinglog
 from lanyinglog.cli.commands.subscribe import subscribe
 from lanyinglog.cli.connect import advice_for
-from lanyinglog.cli.local.processes import is_claimed
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.program import run as run_here
 from lanyinglog.client.network.failures import FailureKind, NodeFailure
 from lanyinglog.errors import Unavailable

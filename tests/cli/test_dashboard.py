@@ -22,7 +22,7 @@ from support.waiting import until
 
 from lanyinglog import sync, topic_token
 from lanyinglog.access.tokens import new_key, sign
-from lanyinglog.cli.local.processes import is_claimed
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.text.escaping import command
 
 

@@ -23,7 +23,7 @@ import lanyinglog.cli.commands.doctor as module
 from lanyinglog.cli import program
 from lanyinglog.cli.commands.doctor import exit_reason
 from lanyinglog.cli.local.directory import create_cluster
-from lanyinglog.cli.local.processes import is_claimed
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.diagnostics.checks import (
     Finding,
     check_certificate,

@@ -21,7 +21,7 @@ from support.ports import free_port
 from support.prerequisites import needs
 from support.waiting import until
 
-from lanyinglog.cli.local.processes import is_claimed
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.mqtt.protocol.packets import V31, V311, AckPacket, PacketType, PublishPacket, ReasonCode
 from lanyinglog.net.address import MQTT_PORT_OFFSET, PAGES_PORT_OFFSET, WEB_PORT_OFFSET
 

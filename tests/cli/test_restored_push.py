@@ -17,7 +17,8 @@ from support.waiting import until
 from support.webhook_receiver import Receiver, receiving
 
 import lanyinglog.sync
-from lanyinglog.cli.local.processes import is_claimed, running_pid
+from lanyinglog.cli.local.pid_file import is_claimed
+from lanyinglog.cli.local.processes import running_pid
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.recovery.backup_contents import replay
 from lanyinglog.store.layout import Identity

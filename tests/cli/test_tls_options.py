@@ -16,6 +16,8 @@ from support.cli_process import CHECKS_OF_THE_MACHINE, Cluster, Result, run
 from support.ports import free_port
 
 from lanyinglog.cli import tls_options
+from lanyinglog.cli.local.directory import open_cluster
+from lanyinglog.cli.local.processes import claim
 from lanyinglog.cli.program import run as run_here
 from lanyinglog.net.tls.context import TlsFiles
 
@@ -111,6 +113,18 @@ def test_with_a_directory_its_nodes_settings_decide(tmp_path: Path, text: str, s
     try:
         tls_options.use_node_settings(tmp_path / "node.toml")
         assert tls_options.files() == files.get(shown or "")
+    finally:
+        tls_options.use(None, None, None)
+
+
+def test_a_directory_signs_in_as_a_node_that_runs(tmp_path: Path) -> None:
+    """The first node may have been removed by a takeover, and then its certificate may do nothing."""
+    directory = tmp_path / "cluster"
+    assert run("init", "--dir", str(directory), "--hosts", "127.0.0.2,127.0.0.3,127.0.0.4").code == 0
+    try:
+        with claim(open_cluster(directory).members[1].data, node="n2"):
+            open_cluster(directory)
+        assert tls_options.files().cert.parent.name == "n2"
     finally:
         tls_options.use(None, None, None)
 

@@ -17,7 +17,8 @@ from support.waiting import until
 from support.webhook_receiver import receiving
 
 import lanyinglog.sync
-from lanyinglog.cli.local.processes import is_claimed, running_pid, stop
+from lanyinglog.cli.local.pid_file import is_claimed
+from lanyinglog.cli.local.processes import running_pid, stop
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.errors import ConfigError
 from lanyinglog.net.address import WEB_PORT_OFFSET

@@ -34,6 +34,7 @@ from acceptance.site_client import LOGS, REFUSAL_S
 from lanyinglog import sync
 from lanyinglog.cli.local import edges, processes
 from lanyinglog.cli.local.directory import LocalNode, open_cluster
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.local.ports import reserve_cluster_ports
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.net.address import WEB_PORT_OFFSET
@@ -106,7 +107,7 @@ class _Sites:
         return [row["node"] for row in self.rows(name) if row["role"] == "leader"]
 
     def wait_removed(self, *names: str) -> None:
-        wait_until(lambda: [f"{name} still runs" for name in names if processes.is_claimed(self.node(name).data)])
+        wait_until(lambda: [f"{name} still runs" for name in names if is_claimed(self.node(name).data)])
         for name in names:
             require("node_removed" in self.node(name).log_file.read_text(), f"{name} has stopped for another reason")
 

@@ -29,7 +29,7 @@ from acceptance.installation import EDGE, HOSTS, NODES, PUSHER
 from acceptance.production import process_logs
 from acceptance.production.app_client import app_client
 from acceptance.production.deployment import LOGS, Deployment, wait_until
-from acceptance.production.features import FEATURES, Feature
+from acceptance.production.features import FEATURES, Feature, dead_letters
 from acceptance.production.procedures import ROUTINE, replace_the_ca
 from acceptance.production.stuck_parts import DOCTOR_S, problems
 from acceptance.production.workloads import Workloads
@@ -82,7 +82,9 @@ def _use(deployment: Deployment, is_quick: bool) -> None:
     deployment.run(f"log create {LOGS[1]} --topics {LOGS[1]}.> --max-age 30d")
     workloads = _LifelongWorkloads(deployment)
     with workloads.copying(), ExitStack() as stack:
-        features = [*(one for one in FEATURES if one is not app_client), phones, rooms, sensor, billing]
+        # A dead letter that nobody drops holds back retention, which `doctor` rightly reports after a month.
+        lasting = [feature for feature in FEATURES if feature not in (app_client, dead_letters)]
+        features = [*lasting, phones, rooms, sensor, billing]
         actions = [stack.enter_context(contextmanager(one)(deployment)) for one in features]
         workloads.start()
         for day in sorted({*AGES, HOLIDAY.stop, *range(0, AGES[-1], MONTH_DAYS)}):

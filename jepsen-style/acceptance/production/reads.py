@@ -22,7 +22,7 @@ from lanyinglog.cli.program import program
 
 NOT_READING = re.compile(
     r"\b(add|cancel|clear-missed|create|delete|drop|forget|free|import|init|issue|pause|purge|put|redrive|remove|renew"
-    r"|increment|load|resume|retry|revoke|rotate|run|seek|send|set|start|stop|takeover|transfer)\b"
+    r"|increment|load|reject|resume|retry|revoke|rotate|run|seek|send|set|start|stop|takeover|transfer|withdraw)\b"
     r"|^(demo|dev|edge|node|notify|open|publish|pusher|request|work|provider test|webhook test)$"
     r"|^(backup|restore|verify)$"  # `procedures` runs these
     r"|^archive extract$"

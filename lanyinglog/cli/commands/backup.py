@@ -13,8 +13,8 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import open_cluster
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.options import (
     Command,
     applies,
@@ -94,7 +94,7 @@ def backup(
         return output.PROBLEM_FOUND
     _print_summary(manifests, target, began, form)
     is_uncut = len(manifests) > 1 and isinstance(source, FromData) and source.servers is None
-    if is_uncut and not keep_uncommitted and data is not None and processes.is_claimed(data):
+    if is_uncut and not keep_uncommitted and data is not None and is_claimed(data):
         output.warn("the node is running, and without --server its logs do not end at the same moment", form=form)
     if keep_uncommitted:
         output.warn(

@@ -29,6 +29,7 @@ from lanyinglog.cli.local.directory import (
 )
 from lanyinglog.cli.local.edges import edges_of, set_edge_count, start_edges, wait_until_serving
 from lanyinglog.cli.local.options import edges_option, pusher_option, size_options, web_origins_option
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.local.pusher import LocalPusher
 from lanyinglog.cli.options import Command, directory_option, format_option, timeout_option
 from lanyinglog.cli.terminal import output, status_table
@@ -56,7 +57,7 @@ def _start_nodes(
             show(rows, missing)
             # A node that was just killed keeps its lock until its last disk write returns, and so seemed to run.
             for member in cluster.members:
-                if member not in dict(started) and not processes.is_claimed(member.data):
+                if member not in dict(started) and not is_claimed(member.data):
                     started.append((member, spawn(member)))
 
         return started, wait_until_up(cluster, started, timeout_s=timeout_s, on_poll=on_poll)

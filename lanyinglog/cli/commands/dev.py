@@ -24,6 +24,7 @@ from lanyinglog.cli.local.cluster import edge_notes, idle_members, mqtt_addresse
 from lanyinglog.cli.local.directory import ClusterDirectory, ProcessError, exclusive
 from lanyinglog.cli.local.edges import LocalEdge, edges_of, set_edge_count, start_edges, wait_until_serving
 from lanyinglog.cli.local.options import edges_option, pusher_option, size_options, web_origins_option
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.local.processes import LocalProcess, ended_by_signals, spawn_tied
 from lanyinglog.cli.local.pusher import ConsolePushes, LocalPusher
 from lanyinglog.cli.local.zones import parse_distance, zone_settings, zones_of
@@ -232,7 +233,7 @@ class Supervisor:
         elif action == "kill" and members:
             processes.kill(members)
         elif action == "start" and members:
-            idle = [member for member in members if not processes.is_claimed(member.data)]
+            idle = [member for member in members if not is_claimed(member.data)]
             self._alive += spawn_tied(idle, self._stack, self._settings)
         elif action in ("kill", "start") and target:
             zones = dict.fromkeys(f"zone {zone}" for zone in map(self._zone, self._cluster.members) if zone)

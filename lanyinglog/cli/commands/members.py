@@ -27,6 +27,7 @@ from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.cluster import refuse_taken_ports, warn_before_start
 from lanyinglog.cli.local.directory import LocalNode, ProcessError, add_member, drop_member, exclusive, open_cluster
 from lanyinglog.cli.local.member_lists import update_member_lists
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.options import Command, cluster_options, command_here, format_option, servers_in, timeout_option
 from lanyinglog.cli.terminal import output
 from lanyinglog.diagnostics.quorum import UNREACHABLE, remarks
@@ -202,7 +203,7 @@ def _add_to_directory(directory: Path, timeout_s: float, form: str) -> Mapping[s
     member = next((listed for listed in found.members if listed.is_to_join), None)  # an earlier call was interrupted
     if member is None:
         found, member = add_member(found)
-    if not processes.is_claimed(member.data):
+    if not is_claimed(member.data):
         refuse_taken_ports([member])
         warn_before_start([member])
         process = processes.spawn(member)

@@ -11,7 +11,8 @@ import click
 
 from lanyinglog.cli import tls_options
 from lanyinglog.cli.local.directory import open_cluster
-from lanyinglog.cli.local.processes import TIE_VARIABLE, claim, end_with_parent, is_claimed
+from lanyinglog.cli.local.pid_file import is_claimed
+from lanyinglog.cli.local.processes import TIE_VARIABLE, claim, end_with_parent
 from lanyinglog.cli.local.pusher import LocalPusher, while_nodes_run
 from lanyinglog.cli.log_format import exported_log_format
 from lanyinglog.cli.options import Command, applies, cluster_options

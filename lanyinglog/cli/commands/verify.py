@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from lanyinglog.cli.local.directory import is_cluster, open_cluster
-from lanyinglog.cli.local.processes import is_claimed
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.options import Command, format_option
 from lanyinglog.cli.terminal import output
 from lanyinglog.errors import ConfigError

@@ -22,6 +22,7 @@ from lanyinglog.cli.local.directory import (
     plan_members,
 )
 from lanyinglog.cli.local.edges import LocalEdge
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.terminal import output
 from lanyinglog.diagnostics.reports import EdgeRow, NodeRow
 from lanyinglog.errors import ConfigError, LanyingError
@@ -55,7 +56,7 @@ def open_or_create(directory: Path, *, nodes: int | None, port: int | None) -> C
 
 def idle_members(cluster: ClusterDirectory) -> list[LocalNode]:
     """The members that are not running. Raises `ProcessError` if another program uses one of their ports."""
-    idle = [member for member in cluster.members if not processes.is_claimed(member.data)]
+    idle = [member for member in cluster.members if not is_claimed(member.data)]
     refuse_taken_ports(idle)
     warn_before_start(idle)
     return idle

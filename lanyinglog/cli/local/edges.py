@@ -19,6 +19,7 @@ from typing import Any
 from lanyinglog.cli.local import processes
 from lanyinglog.cli.local.directory import SECRET_FILE, ClusterDirectory, ProcessError, write_whole
 from lanyinglog.cli.local.inherited import inherited_settings
+from lanyinglog.cli.local.pid_file import is_claimed
 from lanyinglog.cli.local.scrape_targets import write_targets
 from lanyinglog.edge.settings import PARSERS
 from lanyinglog.errors import ConfigError
@@ -120,7 +121,7 @@ def start_edges(
 
     An edge whose MQTT port is taken starts without MQTT, as a node does.
     """
-    idle = [edge for edge in edges if not processes.is_claimed(edge.data)]
+    idle = [edge for edge in edges if not is_claimed(edge.data)]
     for edge in idle:
         for role, address in (("client", edge.client), ("web", edge.web)):
             if address is not None and processes.is_taken(address):
