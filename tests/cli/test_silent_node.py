@@ -45,6 +45,8 @@ subscribe q.eur --from first --count 1 --server 127.0.0.9:{port} | 1.08
 subscribe q.sql --from first --count 1 | from the outbox
 subscribe q.eur --group desk --from first --count 1 | 1.08
 request q.ask hello | hello
+publish q.eur mistake | "last_seq"
+delete q.eur {seq} --yes | erased_by
 history q.eur | 1.08
 count q.eur | 1
 topics | q.eur
@@ -114,6 +116,8 @@ provider list --config prod/pusher/pusher.toml | screen
 device add anna screen phone
 device import devices.csv --provider screen
 provider test screen --user anna --config prod/pusher/pusher.toml
+notify anna Mistake
+withdraw anna {id}
 notify anna Hello
 why anna
 user inbox anna
@@ -250,6 +254,7 @@ def test_no_command_or_process_waits_for_a_silent_node(tmp_path, monkeypatch, ca
             code = program.run(line.format(**values).split())
             printed = "".join(capfd.readouterr())
             values["id"] = [*re.findall(r'"id": ?"(.+?)"', printed), values["id"]][0]
+            values["seq"] = [*re.findall(r'"last_seq": ?(\d+)', printed), ""][0]
             if waited or code != int(expected or 0) or text not in printed:
                 failed.append(f"{line}: waited for {len(waited)}, exit code {code}: {printed[-300:]}")
             waited.clear()
